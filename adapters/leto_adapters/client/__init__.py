@@ -7,7 +7,8 @@ with `connect_blocking` if your program does not use asyncio.
 Modules, in reading order:
 
 - `cluster`: `connect` and the `Cluster` object that it yields
-- `primitives`: the dict, counter, lock and queue
+- `primitives`: the dict, counter and queue
+- `locks`: locks and leader election
 - `session`: retries on other nodes, with each write applied at most once
 - `scripts`: the Lua scripts that make lock and queue operations atomic
 - `blocking`: the same API for threads

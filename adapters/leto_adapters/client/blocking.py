@@ -5,11 +5,11 @@ coroutines into blocking calls.
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import Any
 
 from leto_adapters.client.cluster import DEFAULT_TIMEOUT_S, Cluster, connect
-from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
+from leto_adapters.threads import BlockingProxy, LoopThread
 
 
 @contextmanager
@@ -37,10 +37,6 @@ def connect_blocking(
         ValueError: An address is malformed.
     """
     loop = LoopThread(RuntimeError("the connection was closed"))
-    try:
-        with BlockingContext(
-            connect(addresses, name=name, patience_s=patience_s, **options), loop
-        ) as cluster:
-            yield BlockingProxy(cluster, loop)
-    finally:
-        loop.close()
+    with closing(loop):
+        cluster = loop.open(connect(addresses, name=name, patience_s=patience_s, **options))
+        yield BlockingProxy(cluster, loop)

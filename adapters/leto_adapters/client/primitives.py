@@ -1,4 +1,4 @@
-"""A counter, a dict, a lock and a job queue, stored in a cluster's keys.
+"""A counter, a dict and a job queue, stored in a cluster's keys.
 
 Each uses ordinary Redis types, so any Redis client can inspect it. Values are encoded as JSON, and
 may have any type that a field of a `leto_adapters.replicated.Machine` may have.
@@ -6,9 +6,9 @@ may have any type that a field of a `leto_adapters.replicated.Machine` may have.
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import AbstractAsyncContextManager
+from functools import partial
 from itertools import chain
-from typing import Any, Final, Generic, TypeVar, cast
+from typing import Any, Generic, TypeVar, cast
 
 import attrs
 
@@ -16,13 +16,13 @@ from leto.replicated.codec import Codec
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.values import codec_of
 from leto_adapters.client import scripts
-from leto_adapters.client.session import TOKEN_FLOOR, Session
-from leto_adapters.leases import LeaseContext
+from leto_adapters.client.locks import POLL_INTERVAL_S
+from leto_adapters.client.session import Session
+from leto_adapters.leases import JobClaim, LeaseContext
+from leto_adapters.leases.claims import Outcome
 from leto_adapters.threads import Asynchronous
 
 T = TypeVar("T")
-
-POLL_INTERVAL_S: Final = 0.1  # how often to retry a held lock or an empty queue
 
 
 class Primitive(Asynchronous):
@@ -132,48 +132,6 @@ class ReplicatedDict(Primitive, Generic[T]):
         )
 
 
-class LockContext(LeaseContext[int]):
-    """A context manager that holds a lock in the cluster and yields its fencing token."""
-
-    def __init__(self, session: Session, name: str, ttl_s: float, holder: str) -> None:
-        """Prepare to lock the key `name` for `ttl_s` at a time. `holder` is this program's name."""
-        super().__init__(ttl_s, session, name, is_exclusive=True)
-        self._session = session
-        self._name = name
-        self._holder = holder
-        self._remaining_ttl_ms = 0  # time left on another holder's lease, at the last attempt
-
-    async def _try_acquire(self) -> int | None:
-        """Acquire or renew the lock; return its fencing token, or None if it has another holder.
-
-        `_holder_id` is the random id of this holder, and the key `NAME:tokens` counts the fencing
-        tokens. If the lock has another holder, the script returns the token 0 and that holder's
-        remaining TTL.
-        """
-        arguments = (self._holder_id, self._ttl_ms, self._holder, TOKEN_FLOOR)
-        keys = (self._name, f"{self._name}:tokens")
-        token, self._remaining_ttl_ms = await self._session.write(
-            "EVAL", scripts.ACQUIRE_LOCK, len(keys), *keys, *arguments
-        )
-        return token or None
-
-    async def _try_renew(self, held: int) -> bool:
-        """Renew the lock, and return whether its fencing token is still `held`."""
-        return await self._try_acquire() == held
-
-    async def _wait_until_free(self) -> None:
-        """Sleep until the other holder's lease expires, or for one poll interval at most."""
-        await asyncio.sleep(min(max(self._remaining_ttl_ms, 1) / 1000, POLL_INTERVAL_S))
-
-    async def _release(self, *, has_failed: bool) -> None:  # noqa: ARG002 - released either way
-        """Delete the lock in the cluster, if this context (identified by `_holder_id`) holds it.
-
-        The lock is released whether or not the `with` block raised (`has_failed`). The `1` is
-        EVAL's number of keys.
-        """
-        await self._session.write("EVAL", scripts.RELEASE_LOCK, 1, self._name, self._holder_id)
-
-
 @attrs.frozen
 class Job(Generic[T]):
     """A queue item that a worker has claimed.
@@ -210,68 +168,79 @@ class Queue(Primitive, Generic[T]):
         """Return the number of waiting items, not counting those that workers have claimed."""
         return int(await self._session.read("LLEN", self._name))
 
-    def job(self, *, ttl_s: float = 30) -> AbstractAsyncContextManager[Job[T]]:
+    def job(self, *, ttl_s: float = 30, timeout_s: float | None = None) -> LeaseContext[Job[T]]:
         """Return a context manager that waits for the next job and claims it during its block.
 
         The job is removed when the block ends normally, and returns to the queue if the block
-        raises. If the claim cannot be renewed in time, the block is cancelled and raises
-        `LeaseLost`.
+        raises: at once after its first failure, and then after growing delays. If the claim cannot
+        be renewed in time, the block is cancelled and raises `LeaseLost`.
 
         Args:
             ttl_s: How long after a worker's death its job returns to the queue. The job may
                 therefore be processed more than once.
+            timeout_s: How long to wait before entering raises `LeaseUnavailable`. Zero means one
+                try, and None means no limit.
 
         Returns:
             An async context manager that yields the `Job`.
         """
-        return JobContext(self._session, self._name, self.codec, ttl_s)
+        return LeaseContext(
+            partial(_QueueClaim, self._session, self._name, self.codec),
+            owner=self._session,
+            name=f"job:{self._name}",
+            is_exclusive=False,
+            ttl_s=ttl_s,
+            timeout_s=timeout_s,
+        )
 
 
-class JobContext(LeaseContext[Job[T]]):
-    """A context manager that claims the next job of a queue in the cluster."""
+class _QueueClaim(JobClaim[Job[T]]):
+    """A claim of the next job of a queue in the cluster."""
 
-    def __init__(self, session: Session, name: str, codec: Codec, ttl_s: float) -> None:
-        """Prepare to claim a job of the queue `name` for `ttl_s` at a time.
+    def __init__(self, session: Session, name: str, codec: Codec, ttl_ms: int) -> None:
+        """Prepare to claim a job of the queue `name`, whose items `codec` decodes.
 
         The queue has three Redis keys: the list of waiting jobs, the deadlines of the claims
-        (`:until`), and the claimed jobs (`:taken`). `codec` decodes a job's item. The lease is not
-        exclusive, because several workers can each hold a job at once.
+        (`:until`), and the claimed jobs (`:taken`).
         """
-        super().__init__(ttl_s, session, name, is_exclusive=False)
+        super().__init__(ttl_ms, session, name)
         self._session = session
         self._keys = name, f"{name}:until", f"{name}:taken"
         self._codec = codec
+        self._is_unreadable = False
 
-    async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - any reply
-        """Run a Lua script on the queue's keys, and return its reply.
-
-        The script's ARGV is the random id of this worker's claim (`_holder_id`), followed by
-        `arguments`.
-        """
-        keys = self._keys
-        return await self._session.write(
-            "EVAL", script, len(keys), *keys, self._holder_id, *arguments
-        )
-
-    async def _try_acquire(self) -> Job[T] | None:
-        """Claim the first waiting job; return None if the queue is empty.
-
-        A job is stored as its sequence number, a space, and its encoded item.
-        """
-        reply = await self._run_script(scripts.TAKE_JOB, self._ttl_ms)
+    async def take_job(self) -> Job[T] | None:
+        """Claim a job, which is stored as its sequence number, a space, and its encoded item."""
+        reply = await self._run_script(scripts.TAKE_JOB, self.ttl_ms)
         if reply is None:
             return None
         sequence_number, _, encoded_item = reply.partition(b" ")
-        return Job(int(sequence_number), cast("T", self._codec.decode(from_bytes(encoded_item))))
+        try:
+            self.job_number = int(sequence_number)
+            return Job(self.job_number, cast("T", self._codec.decode(from_bytes(encoded_item))))
+        except Exception:
+            self._is_unreadable = True
+            raise
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_holder_id` identifies it
-        """Extend this worker's claim; return False if the job has returned to the queue."""
-        return bool(await self._run_script(scripts.RENEW_JOB, self._ttl_ms))
-
-    async def _wait_until_free(self) -> None:
-        """Sleep for one poll interval before the next attempt to claim a job."""
+    async def wait_until_free(self) -> None:
         await asyncio.sleep(POLL_INTERVAL_S)
 
-    async def _release(self, *, has_failed: bool) -> None:
-        """End the claim: return the job to the queue if it has failed, else delete it."""
-        await self._run_script(scripts.FINISH_JOB, "failed" if has_failed else "done")
+    async def try_renew(self, held: Job[T]) -> Job[T] | None:
+        return held if await self.keep_job(self.ttl_ms) else None
+
+    async def keep_job(self, for_ms: int) -> bool:
+        return bool(await self._run_script(scripts.RENEW_JOB, for_ms))
+
+    async def end_job(self, *, is_done: bool) -> None:
+        await self._run_script(scripts.FINISH_JOB, "done" if is_done else "failed")
+
+    async def release(self, outcome: Outcome) -> None:
+        """End the claim. A job that cannot be decoded has failed, or it would block the queue."""
+        await super().release(Outcome.FAILED if self._is_unreadable else outcome)
+
+    async def _run_script(self, script: str, *arguments: object) -> Any:  # noqa: ANN401 - any reply
+        """Run a Lua script on the queue's keys, with the holder id and `arguments` as its ARGV."""
+        keys = self._keys
+        return await self._session.write(
+            "EVAL", script, len(keys), *keys, self.holder_id, *arguments
+        )

@@ -10,28 +10,62 @@ local time = redis.call('TIME')
 local now = time[1] * 1000 + math.floor(time[2] / 1000)
 """
 
-ACQUIRE_LOCK: Final = """
-local held = redis.call('HMGET', KEYS[1], 'key', 'token')
-if held[1] and held[1] ~= ARGV[1] then return {0, redis.call('PTTL', KEYS[1])} end
-local token = held[2] or redis.call('INCR', KEYS[2])
-if not held[2] and token < tonumber(ARGV[4]) then
+ACQUIRE_LOCK: Final = (
+    """
+local id, is_taken = ARGV[1], redis.call('HGET', KEYS[1], 'key')
+if is_taken or redis.call('EXISTS', KEYS[3]) == 1 then"""
+    + _NOW
+    + """local line, places, last = redis.call('HGETALL', KEYS[3]), {}, 0
+  for i = 1, #line, 2 do
+    local place, expiry = string.match(line[i + 1], '(%d+) (%d+)')
+    if line[i] == id or tonumber(expiry) > now then
+      places[line[i]], last = tonumber(place), math.max(last, tonumber(place))
+    else
+      redis.call('HDEL', KEYS[3], line[i])
+    end
+  end
+  local own, ahead = places[id] or last + 1, is_taken and 1 or 0
+  for _, place in pairs(places) do
+    if place < own then ahead = ahead + 1 end
+  end
+  if ahead > 0 then
+    redis.call('HSET', KEYS[3], id, string.format('%.0f %.0f', own, now + ARGV[5]))
+    redis.call('PEXPIRE', KEYS[3], ARGV[6])
+    return {0, ahead}
+  end
+  redis.call('HDEL', KEYS[3], id)
+end
+local token = redis.call('INCR', KEYS[2])
+if token < tonumber(ARGV[4]) then
   token = ARGV[4]
   redis.call('SET', KEYS[2], token)
 end
-redis.call('HSET', KEYS[1], 'key', ARGV[1], 'token', token, 'holder', ARGV[3])
+redis.call('HSET', KEYS[1], 'key', id, 'token', token, 'holder', ARGV[3])
 redis.call('PEXPIRE', KEYS[1], ARGV[2])
 return {tonumber(token), 0}
 """
-"""The script that acquires or renews a lock.
+)
+"""The script that acquires a lock, or else joins its line or renews the place in it.
 
-KEYS are the lock and its token counter. ARGV is the lease key, the TTL in milliseconds, the
-holder's name, and the lowest token that a new holder may get. The result is `{token, 0}`, or
-`{0, remaining TTL}` if the lock has another holder.
+KEYS are the lock, its token counter and its line: a hash with each waiter's place and the time at
+which that expires. ARGV is the holder id, the lock's TTL in milliseconds, the holder's name, the
+lowest token that it may get, the TTL of its place and that of the line. The result is `{token, 0}`,
+or `{0, the number of clients ahead}`, which includes the holder.
+"""
+
+RENEW_LOCK: Final = """
+if redis.call('HGET', KEYS[1], 'key') ~= ARGV[1] then return 0 end
+return redis.call('PEXPIRE', KEYS[1], ARGV[2])
 """
 
 RELEASE_LOCK: Final = """
-if redis.call('HGET', KEYS[1], 'key') == ARGV[1] then redis.call('DEL', KEYS[1]) end
+if redis.call('HGET', KEYS[1], 'key') == ARGV[1] then
+  redis.call('DEL', KEYS[1])
+else
+  redis.call('HDEL', KEYS[2], ARGV[1])
+end
 """
+"""The script that releases a lock, or leaves its line. KEYS are the lock and the line."""
 
 SET_DEFAULT: Final = """
 redis.call('HSETNX', KEYS[1], ARGV[1], ARGV[2])
@@ -73,7 +107,7 @@ return job
 """The script that requeues expired jobs and then claims the first waiting job.
 
 KEYS are the list of waiting jobs, the sorted set of lease deadlines, and the hash of claimed jobs.
-ARGV is the lease key and the TTL in milliseconds. `RENEW_JOB` and `FINISH_JOB` take the same KEYS.
+ARGV is the holder id and the TTL in milliseconds. `RENEW_JOB` and `FINISH_JOB` take the same KEYS.
 """
 
 RENEW_JOB: Final = (

@@ -5,7 +5,6 @@ blocking calls, and locks and jobs into ordinary context managers.
 """
 
 import atexit
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
@@ -16,7 +15,7 @@ from leto.server.program import NodeStopped
 from leto_adapters.node_options import NodeKeywords, spell_out_options
 from leto_adapters.replicated.objects import ReplicatedObject
 from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
-from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
+from leto_adapters.threads import BlockingProxy, LoopThread
 
 ResultT = TypeVar("ResultT")
 SharedT = TypeVar("SharedT", bound=ReplicatedObject)
@@ -74,14 +73,7 @@ class Blocking(BlockingProxy[SharedT]):
         The thread runs its own event loop. After `close`, calls raise the `NodeStopped` given here.
         """
         super().__init__(machine, LoopThread(NodeStopped("it was closed")))
-        self._close_lock = threading.Lock()
-        self._running = BlockingContext(running, self._loop)
-        try:
-            self._running.__enter__()
-        except BaseException:
-            self._running.cancel()  # after an interrupt, the node is still starting
-            self._loop.close()
-            raise
+        self._loop.open(running)
         atexit.register(self.close)
 
     def read(
@@ -101,19 +93,16 @@ class Blocking(BlockingProxy[SharedT]):
         Returns:
             The result of `look`.
         """
-        self._loop.check_open()
         return self._loop.run(self._target.read(look, policy=policy, at_least=at_least))
 
     def close(self) -> None:
-        """Stop the node and its background thread. Further calls do nothing."""
+        """Stop the node and its background thread. Further calls do nothing.
+
+        Threads that wait get `NodeStopped`. Those in the block of a lock or job see `is_held`
+        become false, and have two seconds to leave. After that, their leases are left to expire.
+        """
         atexit.unregister(self.close)
-        with self._close_lock:
-            if self._loop.is_closed:
-                return
-            try:
-                self._running.__exit__(None, None, None)
-            finally:
-                self._loop.close()
+        self._loop.close()
 
     def __enter__(self) -> Self:
         return self

@@ -7,18 +7,20 @@ commands change it through its fields and ordinary methods, because commands can
 import asyncio
 import contextlib
 from collections.abc import ItemsView, Iterator, KeysView, ValuesView
-from contextlib import AbstractAsyncContextManager
-from typing import Generic, TypeVar, overload
+from functools import partial
+from typing import Final, Generic, TypeVar, overload
 
 import attrs
 
 from leto.replicated import command
-from leto_adapters.leases import LeaseContext
+from leto_adapters.leases import JobClaim, LeaseContext
 from leto_adapters.replicated.machine import Machine
 
 K = TypeVar("K")
 V = TypeVar("V")
 T = TypeVar("T")
+
+_CLAIMS_CHECK_INTERVAL_MS: Final = 1_000  # how often an idle worker looks for new claims of others
 
 
 class Counter(Machine):
@@ -173,21 +175,30 @@ class Queue(Machine, Generic[T]):
         """Append `item` to the queue and return its sequence number."""
         return self.append(item)
 
-    def job(self, *, ttl_s: float = 30) -> AbstractAsyncContextManager[Job[T]]:
+    def job(self, *, ttl_s: float = 30, timeout_s: float | None = None) -> LeaseContext[Job[T]]:
         """Return a context manager that waits for the next job and claims it during its block.
 
         The job is removed when the block ends normally, and returns to the queue if the block
-        raises. If the claim cannot be renewed in time, the block is cancelled and raises
-        `LeaseLost`.
+        raises: at once after its first failure, and then after growing delays. If the claim cannot
+        be renewed in time, the block is cancelled and raises `LeaseLost`.
 
         Args:
             ttl_s: How long after a worker's death its job returns to the queue. The job may
                 therefore be processed more than once.
+            timeout_s: How long to wait before entering raises `LeaseUnavailable`. Zero means one
+                try, and None means no limit.
 
         Returns:
             An async context manager that yields the `Job`.
         """
-        return JobContext(self, ttl_s)
+        return LeaseContext(
+            partial(_QueueClaim, self),
+            owner=self,
+            name="job",
+            is_exclusive=False,
+            ttl_s=ttl_s,
+            timeout_s=timeout_s,
+        )
 
     @command
     def _take_job(self, key: str, ttl_ms: int) -> Job[T] | None:
@@ -234,37 +245,41 @@ class Queue(Machine, Generic[T]):
         self.lowest = min(self.lowest, job.number)
 
 
-class JobContext(LeaseContext[Job[T]]):
-    """A context manager that claims the next job of a replicated `Queue`."""
+class _QueueClaim(JobClaim[Job[T]]):
+    """A claim of the next job of a replicated `Queue`."""
 
-    def __init__(self, queue: Queue[T], ttl_s: float) -> None:
-        """Prepare to claim a job of `queue` for `ttl_s` at a time.
+    def __init__(self, queue: Queue[T], ttl_ms: int) -> None:
+        self._queue, self._caller = queue, queue._caller  # noqa: SLF001
+        super().__init__(ttl_ms, self._caller, id(queue))
 
-        The lease needs no name, because the queue identifies it. It is not exclusive, because
-        several workers can each hold a job at once.
-        """
-        super().__init__(ttl_s, queue, "", is_exclusive=False)
-        self._queue = queue
+    async def take_job(self) -> Job[T] | None:
+        job = await self._queue._take_job(self.holder_id, self.ttl_ms)  # noqa: SLF001
+        self.job_number = None if job is None else job.number
+        return job
 
-    async def _try_acquire(self) -> Job[T] | None:
-        """Claim the oldest waiting job; return None if the queue is empty."""
-        return await self._queue._take_job(self._holder_id, self._ttl_ms)  # noqa: SLF001
+    async def wait_until_free(self) -> None:
+        """Wait until the queue has a waiting item, or a claim has expired.
 
-    async def _try_renew(self, held: Job[T]) -> bool:  # noqa: ARG002 - `_holder_id` identifies it
-        """Extend this worker's claim; return False if the job has returned to the queue."""
-        return await self._queue._keep_job(self._holder_id, self._ttl_ms)  # noqa: SLF001
-
-    async def _wait_until_free(self) -> None:
-        """Wait until the queue has a waiting item, or the earliest claim expires.
-
-        `queue.taken` holds the claimed jobs, and `until(len)` waits until `len(queue)` is not 0.
+        Other workers add and shorten claims meanwhile. Reading them after each change of the
+        machine would cost too much, so they are read at intervals.
         """
         queue = self._queue
-        remaining_ms = [job.until_ms - queue.now_ms for job in queue.taken.values()]
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(max(min(remaining_ms), 0) / 1000 if remaining_ms else None):
-                await queue.until(len)
+        while not queue.waiting:
+            now_ms = self._caller.log_time.now_ms
+            remaining_ms = [job.until_ms - now_ms for job in queue.taken.values()]
+            if (wait_ms := min([_CLAIMS_CHECK_INTERVAL_MS, *remaining_ms])) <= 0:
+                return
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_ms / 1000):
+                    await queue.until(lambda queue: len(queue.waiting))
 
-    async def _release(self, *, has_failed: bool) -> None:
-        """End the claim: return the job to the queue if it has failed, else delete it."""
-        await self._queue._end_job(self._holder_id, not has_failed)  # noqa: SLF001
+    async def try_renew(self, held: Job[T]) -> Job[T] | None:
+        if not await self.keep_job(self.ttl_ms):
+            return None
+        return attrs.evolve(held, until_ms=self._queue.taken.get(self.holder_id, held).until_ms)
+
+    async def keep_job(self, for_ms: int) -> bool:
+        return await self._queue._keep_job(self.holder_id, for_ms)  # noqa: SLF001
+
+    async def end_job(self, *, is_done: bool) -> None:
+        await self._queue._end_job(self.holder_id, is_done)  # noqa: SLF001

@@ -12,6 +12,7 @@ import pytest
 
 from leto.replicated.commands import BoundCommand
 from leto.server.settings import InvalidSettings
+from leto_adapters.leases.lease import leases_of
 from leto_adapters.replicated import (
     Counter,
     GivenUp,
@@ -199,11 +200,10 @@ async def test_many_that_wait_in_one_program_cost_no_more_than_one(alone):
 
 async def test_the_lock_of_a_node_that_is_gone_is_free_after_its_time(place):
     async with place.opened(Shop, Shop, Shop) as (a, b, _):
-        lost = a.lead("nightly", ttl_s=1)
-        token = await lost.__aenter__()
+        token = await a.lead("nightly", ttl_s=1).__aenter__()
         assert "n0" == a.leader("nightly")
-        lost._renewal_task.cancel()  # as if the process had been killed
-        lost._lease_timeout.reschedule(None)
+        [lease] = leases_of(asyncio.current_task())
+        lease.end()  # as if the process had been killed
 
         async with b.lead("nightly", ttl_s=1) as later:
             assert later > token

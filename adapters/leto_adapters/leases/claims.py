@@ -1,0 +1,124 @@
+"""The requests with which one holder acquires, renews and releases a lease.
+
+The waiters for a lock form a *line*, so that they take turns. The line only decides who asks for
+the lock next. The lock alone excludes other holders, so hosts of earlier releases, which ignore the
+line, can share it.
+"""
+
+import enum
+import secrets
+from abc import ABC, abstractmethod
+from collections import OrderedDict
+from collections.abc import Hashable
+from typing import Final, Generic, TypeVar
+from weakref import WeakKeyDictionary
+
+ResultT = TypeVar("ResultT")
+
+PLACE_TTL_MAX_MS: Final = 2_000
+"""How long a waiter keeps its place in a line without a renewal. A dead one delays all others."""
+
+_RETRY_DELAY_MIN_MS: Final = 500
+_RETRY_DELAY_MAX_MS: Final = 600_000
+_FAILED_JOBS_MAX: Final = 10_000  # per owner; other processes may have finished them long ago
+
+
+class Outcome(enum.Enum):
+    """How the block of a claim has ended."""
+
+    NOT_STARTED = enum.auto()
+    FAILED = enum.auto()
+    DONE = enum.auto()
+
+
+class Claim(ABC, Generic[ResultT]):
+    """One holder's use of a lease, from its first request to the release.
+
+    Attributes:
+        holder_id: The random id under which the cluster records the lease.
+        ttl_ms: How long the lease lasts without a renewal.
+    """
+
+    def __init__(self, ttl_ms: int) -> None:
+        self.holder_id = secrets.token_hex(8)
+        self.ttl_ms = ttl_ms
+
+    @abstractmethod
+    async def try_acquire(self) -> ResultT | None:
+        """Try once to acquire the lease; return the value for the block, or None if unavailable."""
+
+    @abstractmethod
+    async def wait_until_free(self) -> None:
+        """Wait until another attempt to acquire the lease is due."""
+
+    @abstractmethod
+    async def try_renew(self, held: ResultT) -> ResultT | None:
+        """Renew the lease and return its value, or None if it may have had another holder."""
+
+    @abstractmethod
+    async def release(self, outcome: Outcome) -> None:
+        """Give up all that the cluster may have granted, also to a request without an answer."""
+
+
+# For each owner, the last delay of each job that has failed, from the least recent failure on.
+_retry_delays_ms: WeakKeyDictionary[object, OrderedDict[Hashable, int]] = WeakKeyDictionary()
+
+
+class JobClaim(Claim[ResultT]):
+    """A claim of a queue's next job, with exponential backoff for a job that keeps failing.
+
+    A job returns to the front of its queue, where its worker would take it again at once. So from
+    the second failure in this process on, the claim is not released, but renewed for a delay. The
+    worker goes on with later jobs, and the failed one returns when that claim expires.
+
+    Attributes:
+        job_number: The sequence number of the claimed job.
+    """
+
+    def __init__(self, ttl_ms: int, owner: object, queue_id: Hashable) -> None:
+        """Prepare a claim in the queue `queue_id` of `owner`, which is a session or a caller."""
+        super().__init__(ttl_ms)
+        self.job_number: int | None = None
+        self._delays_ms = _retry_delays_ms.setdefault(owner, OrderedDict())
+        self._queue_id = queue_id
+        self._may_have_job = False
+
+    @abstractmethod
+    async def take_job(self) -> ResultT | None:
+        """Ask the cluster for the first waiting job, and set `job_number` if there is one."""
+
+    @abstractmethod
+    async def keep_job(self, for_ms: int) -> bool:
+        """Let the claim expire in `for_ms`; return False if the job has returned to the queue."""
+
+    @abstractmethod
+    async def end_job(self, *, is_done: bool) -> None:
+        """Delete the job if it is done, and otherwise return it to the front of the queue."""
+
+    async def try_acquire(self) -> ResultT | None:
+        """Claim the first waiting job; return None if the queue is empty."""
+        self._may_have_job = True  # in case no answer comes
+        job = await self.take_job()
+        self._may_have_job = job is not None
+        return job
+
+    async def release(self, outcome: Outcome) -> None:
+        """Delete the job, return it to the queue, or let it return after a delay."""
+        if outcome is Outcome.DONE:
+            self._delays_ms.pop((self._queue_id, self.job_number), None)
+            await self.end_job(is_done=True)
+        elif outcome is Outcome.FAILED and (delay_ms := self._count_failure()):
+            await self.keep_job(delay_ms)
+        elif self._may_have_job:
+            await self.end_job(is_done=False)
+
+    def _count_failure(self) -> int:
+        """Record that the job has failed, and return the delay before its next attempt."""
+        job = self._queue_id, self.job_number
+        last_ms = self._delays_ms.pop(job, None)
+        self._delays_ms[job] = delay_ms = (
+            0 if last_ms is None else min(2 * last_ms or _RETRY_DELAY_MIN_MS, _RETRY_DELAY_MAX_MS)
+        )
+        if len(self._delays_ms) > _FAILED_JOBS_MAX:
+            self._delays_ms.popitem(last=False)
+        return delay_ms
