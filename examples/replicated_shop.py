@@ -9,10 +9,13 @@ import sys
 
 from leto_adapters.replicated import (
     Blocking,
+    BlockingContext,
     CommandFailed,
     Counter,
     GivenUp,
+    LeaseContext,
     LeaseLost,
+    LeaseUnavailable,
     Machine,
     NodeStopped,
     NotDone,
@@ -84,10 +87,11 @@ async def use(shop: Shop) -> None:
 
 async def sell_carefully(shop: Shop) -> str:
     """Sell one item, and distinguish a definite failure from an unknown outcome."""
+    lock: LeaseContext[int] = shop.lock("stock", timeout_s=30)
     try:
-        async with shop.lock("stock"):
+        async with lock:
             return f"sold {await shop.sell(1)}"
-    except (Refused, NotLeader) as reason:
+    except (Refused, NotLeader, LeaseUnavailable) as reason:
         return f"not sold: {reason}"
     except (NodeStopped, Unknown) as reason:
         return f"perhaps sold: {reason}"
@@ -123,4 +127,7 @@ if __name__ == "__main__":
     asyncio.run(main(sys.argv[1]))
     with replicate_blocking(Shop(), name="a", directory="a", address=sys.argv[1]) as threaded:
         assert isinstance(threaded, Blocking)
-        print("sold", threaded.sell(1))
+        lock: BlockingContext[int] = threaded.lock("stock")
+        with lock:
+            assert lock.is_held
+            print("sold", threaded.sell(1))

@@ -19,13 +19,17 @@ from leto_adapters.client.blocking import connect_blocking
 from leto_adapters.client.cluster import Cluster, connect
 from leto_adapters.client.primitives import Counter, Job, Queue, ReplicatedDict
 from leto_adapters.client.session import NoAnswer, Unknown
-from leto_adapters.leases import LeaseLost
+from leto_adapters.leases import LeaseContext, LeaseLost, LeaseUnavailable
+from leto_adapters.threads import BlockingContext
 
 __all__ = [
+    "BlockingContext",
     "Cluster",
     "Counter",
     "Job",
+    "LeaseContext",
     "LeaseLost",
+    "LeaseUnavailable",
     "NoAnswer",
     "Queue",
     "ReplicatedDict",
