@@ -459,7 +459,7 @@ def _may_campaign(state: State, role: Follower | PreCandidate | Candidate) -> bo
 
 def _own_member_as_voter(state: State) -> Member | None:
     """Return this node's latest record as a voter, or None if it is certainly not a voter."""
-    history = state.configurations.since(state.commit_index)
+    history = state.configurations.possible(state.commit_index)
     last_as_voter = next((c for c in reversed(history) if c.is_voter(state.node_id)), None)
     return last_as_voter.member(state.node_id) if last_as_voter is not None else None
 
