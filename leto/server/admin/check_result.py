@@ -24,6 +24,8 @@ DIGEST_STEP_INTERVAL_US: Final = 10_000  # between digest steps, which take abou
 _REPLY_TIMEOUT_US: Final = 3_000_000
 _STILL_RUNNING: Final = Simple("Comparing: `leto status` and INFO will show the result")
 
+_DIVERGENCE_THRESHOLD: Final = 2  # consecutive failed checks after which a node stops serving
+
 
 @attrs.frozen(kw_only=True)
 class DivergedNode:
@@ -32,6 +34,11 @@ class DivergedNode:
     node_id: NodeId
     name: str
     consecutive_count: int  # consecutive checks in which it differed from a majority
+
+    @property
+    def is_outvoted(self) -> bool:
+        """True if it has differed so often that it must stop serving, and be repaired."""
+        return self.consecutive_count >= _DIVERGENCE_THRESHOLD
 
 
 @attrs.frozen(kw_only=True)
@@ -73,7 +80,8 @@ class CheckResult:
                 " version to get the data back, or send SNAPSHOT to keep the new data. To edit"
                 " commands freely, a class needs effects=True: add that to the previous version first"
             )
-        if self.has_majority and not self.fields:
+        is_decided = self.has_majority or any(node.is_outvoted for node in self.diverged_nodes)
+        if is_decided and not self.fields:
             return "the differing data is being replaced with a copy from the majority"
         if not self.fields:
             return (

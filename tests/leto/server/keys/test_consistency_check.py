@@ -33,6 +33,24 @@ def test_nodes_that_hold_the_same_say_so_whichever_is_asked(world, cluster):
         assert Simple("Equal: 3 of 3 nodes") == world.client(machine).execute("RAFT COMPARE")
 
 
+@pytest.mark.parametrize("successor", ["id2", "id3"])
+def test_an_outvoted_node_serves_nothing_wrong_after_the_leaders_death(world, cluster, successor):
+    leader, odd, other = cluster
+    assert OK == world.client(leader).execute(f"RAFT PRIORITY {successor} 9")
+    content_of(odd).keyspace(0).put(b"a", b"wrong")
+    world.client(leader).execute("RAFT COMPARE")
+    world.run_until(lambda: not odd.log.admission.is_state_usable)
+
+    leader.kill()
+    replies = []
+    for _ in range(20):
+        world.run(200)
+        replies.append(world.client(odd).execute("GET a"))
+
+    assert b"wrong" not in replies
+    assert [b"2", b"2"] == [replies[-1], world.client(other).execute("GET a")]
+
+
 def test_a_check_does_not_wait_for_a_node_that_has_left(world, cluster):
     operator = world.client(cluster[0])
     cluster[2].holds_disk = True
