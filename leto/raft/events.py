@@ -179,14 +179,22 @@ class PeerGone:
 class DiskSpaceChanged:
     """A notification that the disk has become full, or has free space again.
 
+    A driver that passes the two sizes repeats the event with each measurement of a full disk.
+
     Attributes:
         has_room: Whether there is space for more commands, not counting the disk's reserve.
         has_reserve: Whether commands that free space may use the reserve. It matters only if
-            `has_room` is False.
+            `has_room` is False, as do the following attributes.
+        reserve_bytes: How many bytes of entries a follower may still store in the reserve. None
+            sets no limit.
+        snapshot_bytes_max: The size of the largest snapshot that a follower may accept from its
+            leader. With 0, it accepts none.
     """
 
     has_room: bool
     has_reserve: bool = False
+    reserve_bytes: int | None = None
+    snapshot_bytes_max: int = 0
 
 
 @attrs.define
@@ -197,9 +205,12 @@ class SnapshotRequested:
 
     Attributes:
         request_id: An id chosen by the driver, which the `Answer` will carry.
+        needs_content: Whether a checkpoint will not do, because the snapshot is meant for a
+            follower. It matters only with `Config.snapshots_on_demand`.
     """
 
     request_id: RequestId
+    needs_content: bool = False
 
 
 @attrs.define

@@ -308,7 +308,8 @@ class Node:
         that a full disk still has spare space for commands that delete data.
         """
         state = self._state
-        state.has_disk_reserve = event.has_reserve
+        state.has_disk_reserve, state.disk_reserve_bytes = event.has_reserve, event.reserve_bytes
+        state.snapshots.acceptable_bytes = event.snapshot_bytes_max
         if event.has_room:
             state.disk_full_since = None
             if isinstance(state.role, Leader):

@@ -4,7 +4,8 @@
 
     probe      one message at a time, to find where the logs match (§3.5)
     replicate  pipelined messages, up to the limits of the in-flight window
-    snapshot   snapshot chunks, because the entries that it needs are compacted
+    snapshot   snapshot chunks, because the entries that it needs are compacted, or do not fit on
+               its disk
 
              found a match                     entries needed are compacted
     probe  ──────────────────> replicate ──┐  (from either)
@@ -33,7 +34,8 @@ class Mode(Enum):
     Attributes:
         PROBE: One message at a time, to find where the logs match.
         REPLICATE: Pipelined messages.
-        SNAPSHOT: Snapshot chunks, because the entries that the follower needs are compacted.
+        SNAPSHOT: Snapshot chunks, because the entries that the follower needs are compacted, or do
+            not fit on its disk.
     """
 
     PROBE = "probe"
@@ -84,6 +86,7 @@ class Progress:
     transfer: SnapshotTransfer | None = None
     catch_up_to: Index = 0  # §4.2.1: the last log index at the start of the catch-up round
     is_disk_full: bool = False  # the follower has reported a full disk
+    snapshot_offer_at: Micros = 0  # when it is offered a snapshot, if it stays full and behind
     lag: LagMeter = attrs.field(factory=LagMeter)  # of `match_index`, behind the commit index
     slow_at: Micros | None = None  # the last heartbeat at which it lacked an old committed entry
     lead_us: Micros = 0  # how much less it has been behind than the leader; see `slow_disks`

@@ -5,7 +5,7 @@ the consistency check and appends. `leto.raft.commitment` advances the commit in
 `leto.raft.snapshot_sending` serves followers that need compacted entries.
 
 A node with a full disk accepts no ordinary commands. It keeps a *reserve* of space for Raft's own
-entries, and for commands that free space.
+entries, for commands that free space, and for the entries that must be committed before those.
 
 Invariants:
     1. A follower truncates its log only at an entry that conflicts with the leader's, and never at
@@ -16,7 +16,6 @@ Invariants:
 """
 
 from collections.abc import Collection
-from itertools import takewhile
 from typing import Final
 
 from leto.raft.actions import Answer, ReadEntries, Refusal, Refused, Unknown
@@ -28,7 +27,12 @@ from leto.raft.log_updates import extend_log, truncate_log
 from leto.raft.messages import NO_SPACE, AppendEntries, AppendEntriesResponse, Conflict
 from leto.raft.progress import Mode, Progress
 from leto.raft.roles import Follower, Leader
-from leto.raft.snapshot_sending import entry_to_check, start_transfer
+from leto.raft.snapshot_sending import (
+    entry_to_check,
+    offer_snapshot,
+    postpone_snapshot_offer,
+    start_transfer,
+)
 from leto.raft.state import State
 from leto.raft.traces.log import EntriesRejected, FollowerBackedUp, FollowerMatched
 from leto.raft.types import EntryId, Index, Micros, NodeId
@@ -101,10 +105,14 @@ def check_disk_space(state: State, leader: Leader) -> Refusal | None:
 def _refresh_is_freeing_space(state: State, leader: Leader) -> bool:
     """Return whether full followers may use their reserved disk space for new entries.
 
-    They may while the leader accepts only commands that free space. If space is available again,
-    also clear `leader.is_freeing_space`.
+    They may from the time that the leader accepts a deletion, until there is space again.
+    They also may if an entry cannot be committed without them: nothing can be read before a new
+    leader's no-op is committed, and a deletion may have to wait for all earlier entries.
     """
-    leader.is_freeing_space = (
+    is_commit_blocked = state.commit_index < state.log.last.index and quorum_lacks_space(
+        state, leader
+    )
+    leader.is_freeing_space = is_commit_blocked or (
         leader.is_freeing_space and check_disk_space(state, leader) is not None
     )
     return leader.is_freeing_space
@@ -180,8 +188,11 @@ def replicate_to(state: State, leader: Leader, progress: Progress) -> None:
 
     Entries up to `before_log` are compacted, so they need a snapshot. Those up to `released_index`
     must first be read from disk. A follower with a full disk is probed only with Raft's own entries
-    (no-ops and configurations), or with commands that free space.
+    (no-ops and configurations), or with commands that free space. If that gets it no further, it is
+    offered the snapshot.
     """
+    if progress.is_disk_full and progress.mode is _PROBE and state.is_responsive(progress):
+        offer_snapshot(state, leader, progress)
     if progress.mode is _SNAPSHOT or (
         progress.mode is _PROBE and not state.is_responsive(progress)
     ):
@@ -360,12 +371,14 @@ def _send_append(
     """Send an AppendEntries, reusing the previous message object if it would be identical.
 
     `frees_space` says that the entries only delete data, so that a follower with a full disk may
-    still store them.
+    still store them. In a heartbeat, it says that this leader accepts such entries, and no others.
     """
     message, lease_us = leader.last_append, state.configurations.effective.lease_us
-    frees_space = (
-        leader.is_freeing_space and bool(entries) and _refresh_is_freeing_space(state, leader)
-    )
+    if entries:
+        frees_space = leader.is_freeing_space and _refresh_is_freeing_space(state, leader)
+    else:
+        is_ready = state.commit_index >= leader.noop_index
+        frees_space = is_ready and check_disk_space(state, leader) is not None
     if (
         message is None
         or message.prev is not prev
@@ -410,6 +423,8 @@ def on_append_entries_response(
     if progress.advance(message.match_index):
         leader.may_commit = True
         progress.matched_round = leader.round
+        if progress.is_disk_full:
+            postpone_snapshot_offer(state, progress)
     if message.conflict is None:
         progress.is_disk_full = False
         if progress.mode is _PROBE and progress.match_index + 1 >= progress.next_index:
@@ -418,7 +433,7 @@ def on_append_entries_response(
             if progress.in_flight and message.round > progress.probe_round:
                 _send_heartbeat(state, leader, progress)  # it is rejected if the probe was lost
     elif message.conflict == NO_SPACE:
-        _on_follower_disk_full(leader, progress)
+        _on_follower_disk_full(state, leader, progress)
     else:
         _check_for_lost_entries(progress, message.round, message.conflict)
         _on_log_conflict(state, progress, message.conflict)
@@ -447,8 +462,10 @@ def _denies_match(progress: Progress, conflict: Conflict) -> bool:
     return conflict != NO_SPACE and conflict.hint.index < progress.match_index
 
 
-def _on_follower_disk_full(leader: Leader, progress: Progress) -> None:
+def _on_follower_disk_full(state: State, leader: Leader, progress: Progress) -> None:
     """Mark the follower's disk as full, and stop pipelining until it reports success again."""
+    if not progress.is_disk_full:
+        postpone_snapshot_offer(state, progress)
     progress.is_disk_full = leader.is_any_disk_full = True
     if progress.mode is _REPLICATE:
         progress.become_probe(progress.match_index + 1)
@@ -538,6 +555,8 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
     role.deadline = now + state.election_timeout()
     role.leader_seen_at = now
     role.leader_commit = message.leader_commit  # also if the logs differ, so that the lag shows
+    if not entries:
+        role.does_leader_lack_space = message.frees_space
     if role.pre_vote is not None and now >= role.pre_vote_deadline:
         role.pre_vote = None  # the pre-vote for a transfer has timed out
     if message.lease_us > 0:
@@ -551,8 +570,8 @@ def on_append_entries(state: State, sender: NodeId, message: AppendEntries) -> N
         state.trace(EntriesRejected, sender, prev, conflict.hint)
         _send_append_response(state, sender, role, message.round, conflict)
         return
-    if state.disk_full_since is not None and not (message.frees_space and state.has_disk_reserve):
-        entries = _entries_before_new_command(state, message)
+    if state.disk_full_since is not None:
+        entries = _entries_for_full_disk(state, message)
     last_new_index = prev.index + len(entries)
     appended = bool(entries) and _append_missing(state, entries)
     role.matched_index = max(role.matched_index, last_new_index)
@@ -665,23 +684,29 @@ def _contradicts_committed(state: State, entries: tuple[Entry, ...]) -> bool:
     )
 
 
-def _entries_before_new_command(state: State, message: AppendEntries) -> tuple[Entry, ...]:
-    """Return the message's entries up to the first new command, which a full disk cannot store.
+def _entries_for_full_disk(state: State, message: AppendEntries) -> tuple[Entry, ...]:
+    """Return the message's entries up to the first new command that a full disk cannot store.
 
     Entries that are compacted or already stored need no space. No-ops and configurations may use
     the disk space that is reserved for them.
     """
-    compacted_index = state.log.before_log.index
-    return tuple(
-        takewhile(
-            lambda entry: (
-                entry.id.index <= compacted_index
-                or state.log.contains(entry.id)
-                or not isinstance(entry.payload, Command)
-            ),
-            message.entries,
-        )
-    )
+    for position, entry in enumerate(message.entries):
+        is_stored = entry.id.index <= state.log.before_log.index or state.log.contains(entry.id)
+        if is_stored or not isinstance(entry.payload, Command):
+            continue
+        if not (message.frees_space and _take_from_reserve(state, entry.size_bytes)):
+            return message.entries[:position]
+    return message.entries
+
+
+def _take_from_reserve(state: State, size_bytes: int) -> bool:
+    """Count an entry against the disk's reserve if it fits there; return whether it does."""
+    if state.disk_reserve_bytes is None or not state.has_disk_reserve:
+        return state.has_disk_reserve
+    if size_bytes > state.disk_reserve_bytes:
+        return False
+    state.disk_reserve_bytes -= size_bytes
+    return True
 
 
 def _append_missing(state: State, entries: tuple[Entry, ...]) -> bool:

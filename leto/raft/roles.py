@@ -45,6 +45,7 @@ class Follower:
     leader_seen_at: Micros | None = None  # when the last message from the leader arrived
     matched_index: Index = 0  # the log is known to match the leader's up to here
     leader_commit: Index = 0  # the leader's commit index, which may be beyond this node's log
+    does_leader_lack_space: bool = False  # its last heartbeat said that it rejects new data
     acked_round: int = 0  # the latest heartbeat round acknowledged
     acked_index: Index = 0  # the match index in the last response
     is_ack_pending: bool = False  # appended entries must be acknowledged once they are durable

@@ -53,7 +53,7 @@ def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) 
         state.node_id
     ):
         return  # this node was removed, and the snapshot could replace the split entry
-    if snapshot_state.recording is not None or not state.has_disk_space:
+    if snapshot_state.recording is not None or not _has_space_for(state, snapshot):
         return  # busy with another snapshot, or the disk is full; the leader will retry
     if snapshot_state.receiving is None or snapshot_state.receiving.snapshot != snapshot:
         snapshot_state.receiving = _start_receiving(state, snapshot)
@@ -68,6 +68,17 @@ def on_install_snapshot(state: State, sender: NodeId, message: InstallSnapshot) 
         _install(state, sender, message.transfer)
         return
     _request_next_chunk(state, sender, message.transfer)
+
+
+def _has_space_for(state: State, snapshot: SnapshotMark) -> bool:
+    """Return whether the disk can take a snapshot beside the data that it is going to replace.
+
+    A full disk has space for one more snapshot only, which may be this node's own.
+    """
+    return state.has_disk_space or (
+        state.snapshots.taking is None
+        and 0 < snapshot.size_bytes <= state.snapshots.acceptable_bytes
+    )
 
 
 def _start_receiving(state: State, snapshot: SnapshotMark) -> IncomingSnapshot:

@@ -9,6 +9,10 @@ A chunk counts as lost only if the follower keeps answering heartbeats that were
 Chunks start small, and grow while the link carries them quickly: heartbeats queue behind a chunk,
 and a follower that gets none for an election timeout would drop out of the quorum.
 
+A follower with a full disk stores no commands, so it learns of deletions only from a snapshot.
+The leader does not know how much space it has left, and therefore *offers* the snapshot: a follower
+ignores one that does not fit. The leader then returns to probing, and repeats the offer later.
+
 A snapshot would hide that a follower has lost acknowledged entries. So with
 `Config.checks_snapshot_receivers`, heartbeats name the last entry that the follower acknowledged,
 and the first chunk and each resent one wait until the follower has accepted a new heartbeat.
@@ -59,6 +63,21 @@ def start_transfer(state: State, leader: Leader, progress: Progress) -> None:
     _read_queued_chunks(state)
 
 
+def offer_snapshot(state: State, leader: Leader, progress: Progress) -> None:
+    """Start a transfer to a full follower, if it is stuck at an entry that the snapshot covers."""
+    if (
+        state.now >= progress.snapshot_offer_at
+        and state.snapshot is not None
+        and state.snapshot.last_included.index >= progress.next_index
+    ):
+        start_transfer(state, leader, progress)
+
+
+def postpone_snapshot_offer(state: State, progress: Progress) -> None:
+    """Give a full follower time to store entries, which are usually smaller than a snapshot."""
+    progress.snapshot_offer_at = state.now + state.config.election_timeout_min_us
+
+
 def entry_to_check(state: State, leader: Leader, progress: Progress) -> EntryId:
     """Return the `prev` of a heartbeat for a follower that needs a snapshot.
 
@@ -78,11 +97,9 @@ def _require_check(state: State, leader: Leader, progress: Progress) -> None:
 
 
 def _can_receive(state: State, progress: Progress) -> bool:
-    """Return whether a follower responds, has disk space, and may be given a snapshot."""
-    return (
-        state.is_responsive(progress)
-        and not progress.is_disk_full
-        and not (state.config.checks_snapshot_receivers and progress.has_lost_entries)
+    """Return whether a follower responds, and may be given a snapshot."""
+    return state.is_responsive(progress) and not (
+        state.config.checks_snapshot_receivers and progress.has_lost_entries
     )
 
 
@@ -226,14 +243,18 @@ def on_install_snapshot_response(
 def resend_lost_chunks(state: State, leader: Leader) -> None:
     """Resend the lost chunks, and abandon each stalled transfer if a newer snapshot exists.
 
-    This runs at every heartbeat.
+    An offer that a full follower has ignored is abandoned too. This runs at every heartbeat.
     """
     for progress in leader.progress.values():
         transfer = progress.transfer
         if transfer is None or transfer.is_reading:
             continue
         is_lost = not transfer.is_waiting and _detect_loss(state, progress, transfer)
-        if transfer.snapshot != state.snapshot and (is_lost or not _can_receive(state, progress)):
+        if is_lost and progress.is_disk_full:
+            state.trace(SnapshotSendAbandoned, progress.node_id, transfer.snapshot.last_included)
+            progress.become_probe(progress.next_index)
+            postpone_snapshot_offer(state, progress)
+        elif transfer.snapshot != state.snapshot and (is_lost or not _can_receive(state, progress)):
             state.trace(SnapshotSendAbandoned, progress.node_id, transfer.snapshot.last_included)
             progress.become_probe(progress.match_index + 1)  # start over with the newer snapshot
         elif is_lost:

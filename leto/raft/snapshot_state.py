@@ -43,8 +43,10 @@ class SnapshotState:
     """The snapshot operations in progress: taking, receiving, recording, restoring and reading."""
 
     requested_by: list[RequestId] = attrs.field(factory=list[RequestId])
+    is_content_requested: bool = False  # one of those requests needs more than a checkpoint
     taking: OwnSnapshot | None = None
     receiving: IncomingSnapshot | None = None
+    acceptable_bytes: int = 0  # the largest snapshot that this node receives on a full disk
     partial: SnapshotPart | None = None  # received before a restart; its transfer can resume
     recording: SnapshotRecordWrite | None = None
     to_restore: SnapshotMark | None = None  # recorded, but not yet loaded into the state machine

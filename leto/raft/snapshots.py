@@ -45,19 +45,26 @@ from leto.raft.types import EntryId, NodeId
 
 def on_snapshot_requested(state: State, event: SnapshotRequested) -> None:
     """Take a snapshot on request, or answer with the current one if nothing was applied since."""
-    snapshot_state, request_id = state.snapshots, event.request_id
+    snapshot_state, request_id, current = state.snapshots, event.request_id, state.snapshot
+    is_current_enough = (
+        current is not None
+        and current.last_included.index == state.last_applied
+        and not (event.needs_content and current.is_checkpoint)
+    )
     if snapshot_state.taking is not None or state.applying_index:
         # Share the snapshot in progress, or wait until the pending `Apply` is complete.
         snapshot_state.requested_by.append(request_id)
+        snapshot_state.is_content_requested |= event.needs_content
     elif _is_snapshot_in_progress(state):
         state.actions.append(Answer(request_id, Refused(Refusal.SNAPSHOT_PENDING, state.leader)))
-    elif state.snapshot is not None and state.snapshot.last_included.index == state.last_applied:
-        done = SnapshotDone(state.snapshot.last_included)
+    elif current is not None and is_current_enough:
+        done = SnapshotDone(current.last_included)
         state.actions.append(Answer(request_id, done))
     elif state.last_applied == 0:
         state.actions.append(Answer(request_id, Refused(Refusal.NOTHING_APPLIED, state.leader)))
     else:
         snapshot_state.requested_by.append(request_id)
+        snapshot_state.is_content_requested |= event.needs_content
         _take_snapshot(state)
 
 
@@ -232,7 +239,11 @@ def _take_snapshot(state: State) -> None:
         # Splitting members need the log entries, not a snapshot; see `leto.raft.split`.
         reject_snapshot_requests(state, Refusal.SPLIT_PENDING)
         return
-    needs_content = not state.config.snapshots_on_demand or _is_content_awaited(state)
+    needs_content = (
+        not state.config.snapshots_on_demand
+        or state.snapshots.is_content_requested
+        or _is_content_awaited(state)
+    )
     state.snapshots.taking = OwnSnapshot(last_included, configuration, needs_content)
     state.snapshots.needs_replacement = False
     state.applied_bytes = 0
@@ -342,19 +353,20 @@ def acknowledge_installed(
 def _complete_requests(state: State) -> None:
     """Answer all waiting snapshot requests with the current snapshot."""
     assert state.snapshot is not None, "there must be a current snapshot"
-    done = SnapshotDone(state.snapshot.last_included)
-    snapshot_state = state.snapshots
-    request_ids, snapshot_state.requested_by = snapshot_state.requested_by, []
-    for request_id in request_ids:
-        state.actions.append(Answer(request_id, done))
+    _answer_requests(state, SnapshotDone(state.snapshot.last_included))
 
 
 def reject_snapshot_requests(state: State, refusal: Refusal) -> None:
     """Reject all waiting snapshot requests."""
+    _answer_requests(state, Refused(refusal, state.leader))
+
+
+def _answer_requests(state: State, outcome: SnapshotDone | Refused) -> None:
     snapshot_state = state.snapshots
     request_ids, snapshot_state.requested_by = snapshot_state.requested_by, []
+    snapshot_state.is_content_requested = False
     for request_id in request_ids:
-        state.actions.append(Answer(request_id, Refused(refusal, state.leader)))
+        state.actions.append(Answer(request_id, outcome))
 
 
 def compact_when_unused(state: State) -> None:

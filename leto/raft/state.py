@@ -75,6 +75,7 @@ class State:
     promised_until: Micros = 0  # the lease promise: the node does not vote until then (§6.4.1)
     disk_full_since: Micros | None = None  # None while the disk has free space
     has_disk_reserve: bool = False  # commands that free space may use the reserve of a full disk
+    disk_reserve_bytes: int | None = None  # how much of it a follower has left; None if unknown
     failed: bool = False  # a write failed, and the node has stopped permanently
     is_traced: bool = False  # emit `Trace` actions
     actions: list[Action] = attrs.field(factory=list[Action])

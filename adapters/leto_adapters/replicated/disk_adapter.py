@@ -367,6 +367,10 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """Make all commits durable in the background."""
         self._run_in_thread(self._machine.sync, lambda _: on_synced())
 
+    def measure_size(self) -> int:
+        """Return the bytes that the machine's files occupy."""
+        return self._directory.measure_size()
+
     def write_copy(
         self, file: str, on_written: Callable[[int, int], None], on_failed: Callable[[str], None]
     ) -> None:

@@ -5,7 +5,9 @@ commits its first notes. A marker file is present until all of that is durable, 
 setup is simply repeated.
 """
 
+import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +37,15 @@ class MachineDirectory:
     def needs_setup(self) -> bool:
         """True if the directory is missing or empty, or if its setup was interrupted."""
         return not self.path.is_dir() or self._marker.exists() or not any(self.path.iterdir())
+
+    def measure_size(self) -> int:
+        """Return the total size of the machine's files."""
+        size_bytes = 0
+        for folder, _, names in os.walk(self.path):
+            for name in names:
+                with suppress(OSError):  # the machine's thread may have deleted the file
+                    size_bytes += Path(folder, name).stat().st_size
+        return size_bytes
 
     def begin_setup(self) -> None:
         """Create the directory or empty it, and mark it durably as incomplete."""

@@ -4,12 +4,13 @@ The I/O layer measures the free space, and the Raft core rejects proposals while
 little. A *reserve* is kept free for Raft's own writes, along with space for the next snapshot: only
 a snapshot can shorten the log, so one must always fit. Commands that delete data may use three
 quarters of the reserve. Deleted data leaves the disk only with the next snapshot, so a node with a
-full disk takes one as soon as that would help.
+full disk takes one as soon as that would help. A follower may instead get its leader's.
 
 Invariants:
     1. The thresholds for becoming full and for recovering are a quarter of the reserve apart
        (hysteresis), so the state does not flip with every write.
     2. No snapshot is requested that would not fit, or that would free almost nothing.
+    3. No snapshot takes the last eighth of the reserve, which is left for terms and votes.
 """
 
 from typing import Final
@@ -80,6 +81,22 @@ class DiskSpace:
         """The free space that commands which delete data may still use."""
         return max((self.free_bytes or 0) - self._reserve_bytes // 4 - self._snapshot_bytes, 0)
 
+    def has_space_for_snapshot(self, size_bytes: int) -> bool:
+        """Return whether a snapshot fits, without making a disk full that has space now."""
+        kept_bytes = self._reserve_bytes if self.has_space else self._reserve_bytes // 8
+        return size_bytes < (self.free_bytes or 0) - kept_bytes
+
+    def acceptable_snapshot_bytes(self, replaced_bytes: int, received_bytes: int) -> int:
+        """Return the size of the largest snapshot that a full follower should take from its leader.
+
+        It must fit beside the `replaced_bytes` of the present snapshot and log. Afterwards, the
+        node needs as much again for its next snapshot. It must then still be able to delete data,
+        or at least be no further from that than now. `received_bytes` have arrived already.
+        """
+        free_bytes, reserve_bytes = (self.free_bytes or 0) + received_bytes, self._reserve_bytes
+        later_bytes = replaced_bytes + max(free_bytes - reserve_bytes // 4, self._snapshot_bytes)
+        return max(min(free_bytes - reserve_bytes // 8, later_bytes // 2), 0)
+
     @property
     def time_until_full_us(self) -> Micros | None:
         """The estimated time until writes are rejected, or None if there is no forecast."""
@@ -110,7 +127,7 @@ class DiskSpace:
         min_useful_bytes = max(
             min(missing_bytes, reserve_bytes // 8), reserve_bytes // 64, _RESIDUAL_LOG_BYTES
         )
-        if freed_bytes < min_useful_bytes or self.free_bytes <= self._snapshot_bytes:
+        if freed_bytes < min_useful_bytes or not self.has_space_for_snapshot(self._snapshot_bytes):
             return False
         self._snapshot_requested_at = now
         return True

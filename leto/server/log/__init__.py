@@ -16,7 +16,7 @@ Suggested reading order:
   `overload` decides how long a request may wait, and `request_kinds` tells requests apart.
 - Upgrades: `upgrade` decides when the command level is raised, and `compat` supports old peers.
 - Damage: `repair` replaces or rewrites damaged files. `forced_history` begins the history that
-  follows a forced recovery.
+  follows a forced recovery. `full_followers` brings deletions to nodes whose disks are full.
 - Assembly: `log` bundles the parts above. `member` connects them to the parts that exist after
   `boot`: `storage` (log files and snapshots) and `members` (cluster membership). `cluster_view` is
   a read-only view of those, and `frontend` has the log's questions to the layer above.

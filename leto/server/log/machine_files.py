@@ -55,6 +55,10 @@ class MachineFiles(ABC):
         """Return whether an entry can be applied now. If not, call `on_ready` in a later turn."""
 
     @abstractmethod
+    def measure_size(self) -> int:
+        """Return the bytes that the machine's files occupy, as an estimate of a copy's size."""
+
+    @abstractmethod
     def commit(self, applied: EntryId, cluster_id: ClusterId, /) -> None:
         """Commit the changes of the entries up to `applied` atomically, without a sync."""
 

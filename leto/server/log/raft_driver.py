@@ -184,9 +184,9 @@ class RaftDriver:
             ConfigurationForced(self._register_callback(on_outcome), survivors, command, lineage)
         )
 
-    def request_snapshot(self, on_outcome: OutcomeCallback) -> None:
-        """Request that the core takes a snapshot now."""
-        self.events.append(SnapshotRequested(self._register_callback(on_outcome)))
+    def request_snapshot(self, on_outcome: OutcomeCallback, *, needs_content: bool = False) -> None:
+        """Request a snapshot now. With `needs_content`, a checkpoint is not enough."""
+        self.events.append(SnapshotRequested(self._register_callback(on_outcome), needs_content))
 
     def split(self, cluster_id: int, first_command: bytes) -> None:
         """Make the entry that is being applied the last one of the old shard on this node.

@@ -1,5 +1,6 @@
 """Replication (§3.5): the leader's AppendEntries and the follower's consent."""
 
+import attrs
 import pytest
 
 from leto.raft.actions import RoleName
@@ -194,6 +195,17 @@ def fill_disk(host):
 
 def no_room(match_index):
     return AppendEntriesResponse(term=1, round=0, match_index=match_index, conflict=NO_SPACE)
+
+
+def test_a_full_disk_takes_only_the_entries_that_fit_into_its_reserve(make):
+    follower, entries = make.host(term=1), [make.entry(index, 1, b"x") for index in (1, 2, 3)]
+    reserve_bytes = 2 * entries[0].size_bytes
+    follower.handle(DiskSpaceChanged(has_room=False, has_reserve=True, reserve_bytes=reserve_bytes))
+
+    for _ in range(2):
+        follower.receive(2, attrs.evolve(append(*entries), frees_space=True))
+
+    assert 2 == follower.status.last_log.index
 
 
 def test_a_full_disk_still_takes_what_is_rafts_own(make):

@@ -29,6 +29,17 @@ def test_a_full_disk_takes_no_chunk_until_there_is_room(make, mark):
     )
 
 
+@pytest.mark.parametrize("missing_bytes, is_taken", [(0, True), (1, False)])
+def test_a_full_disk_takes_a_snapshot_that_fits(make, mark, missing_bytes, is_taken):
+    follower, space_bytes = make.host(term=1), mark.size_bytes - missing_bytes
+    follower.handle(DiskSpaceChanged(has_room=False, snapshot_bytes_max=space_bytes))
+
+    follower.receive(2, chunk(mark, 0, b"abcdef"))
+    follower.work_all()
+
+    assert is_taken == (follower.status.last_applied == mark.last_included.index)
+
+
 def test_entries_behind_a_snapshot_are_applied_after_it_is_restored(make, mark):
     follower = make.host(term=1)
     follower.receive(2, chunk(mark, 0, b"abcdef"))
