@@ -2,8 +2,9 @@
 
 A *blank* node is one that has no Raft configuration yet.
 
-Suggested reading order: `membership` (JOIN, LEAVE and other changes on the leader),
-`address_changes` (members that have moved), `own_membership` (this node's own status), `joiner`
+Suggested reading order: `membership` (JOIN, LEAVE and other changes on the leader), with
+`remaining_quorum` (which changes must wait), `address_changes` (members that have moved),
+`own_membership` (this node's own status), `joiner`
 (how a blank node joins, using `probe`), `bootstrap` (which of several blank nodes creates the
 cluster), `discovery` (how a member finds peers that have moved), `hint_search` (how it finds them
 while DNS is outdated), `cluster_mismatch` (a second cluster created by accident), `split_brain` (a

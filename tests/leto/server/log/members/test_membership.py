@@ -173,8 +173,7 @@ def test_leave_without_a_quorum_names_the_missing_members(world):
 
     reply = text(client.execute("LEAVE id3"))
 
-    assert reply.startswith("UNKNOWN the change may still be made")
-    assert reply.endswith("; no link to id2")  # without id3, it is id2 that makes a quorum
+    assert "CLUSTERDOWN no leader is known, not applied; no link to id2, id3" == reply
     world.run(3_000)
     later = text(client.execute("LEAVE id3"))
     assert later.startswith("CLUSTERDOWN no leader is known, not applied; no link to ")
