@@ -251,17 +251,23 @@ class ServerLoop(LogListener):
             disk_space.update(free_bytes, snapshot_bytes=0)
             return
         storage = member.storage
-        if disk_space.update(free_bytes, storage.next_snapshot_bytes, storage.log.file_bytes):
+        has_changed = disk_space.update(
+            free_bytes, storage.next_snapshot_bytes, storage.log.file_bytes
+        )
+        if has_changed or not disk_space.has_space:
             member.on_disk_space_change()
         raft = member.raft_driver.status
         is_idle = not storage.is_taking_snapshot and raft.last_applied == raft.last_log.index
         self._frontend.on_disk_measured()
+        self._frontend.clients.outages.start()
         wants_space = is_idle and (
             disk_space.wants_snapshot(storage.freed_by_snapshot_bytes)
             or self._frontend.wants_snapshot()
         )
         if wants_space or self._would_restart_be_slow(member):
             member.raft_driver.request_snapshot(lambda _outcome: None)
+        else:
+            member.full_followers.take_snapshot_if_useful()
 
     def _would_restart_be_slow(self, member: LocalMember) -> bool:
         """Return whether the entries since the last snapshot took much longer than one takes."""

@@ -82,6 +82,7 @@ class AdminFrontend:
             applier=log.applier,
             commit_latency=log.commit_latency,
             admission=log.admission,
+            availability=log.availability,
             disk_space=host.disk_space,
             repair_state=log.repair_state,
             disk_queue=host.disk_queue,

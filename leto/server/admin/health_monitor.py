@@ -33,12 +33,13 @@ class HealthMonitor:
         self._timer.set_in(SAMPLE_INTERVAL_US)
 
     def _on_timer(self) -> None:
-        """Sample the commit index and the disk queue, and check the conditions if that is due."""
+        """Sample the log and the disk queue, and check the conditions if that is due."""
         server, now = self._server, self._turn.now
         self._timer.set_in(SAMPLE_INTERVAL_US)
         raft = server.raft
         assert raft is not None, "the monitor starts when the node has booted"
         server.commit_history.record(now, raft.last_applied + raft.lag)
+        server.log_history.record(now, raft.last_log.index)
         server.disk_job_history.record(now, server.disk_queue.submitted_job_count)
         if now >= self._next_check_at:
             self._next_check_at = now + CHECK_INTERVAL_US

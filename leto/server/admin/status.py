@@ -22,6 +22,7 @@ from leto.server.host.disk_space import DiskSpace
 from leto.server.host.turn import Turn
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.applier import Applier
+from leto.server.log.availability import Availability
 from leto.server.log.cluster_view import ClusterView
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.log.log_clock import LogClock
@@ -52,11 +53,14 @@ class ServerStatus:
     applier: Applier
     commit_latency: LatencyHistogram
     admission: AdmissionControl
+    availability: Availability
     disk_space: DiskSpace
     repair_state: RepairState
     disk_queue: DiskQueue
-    # `HealthMonitor` samples the highest known commit index, and the number of submitted disk jobs.
+    # `HealthMonitor` samples the highest known commit index, the end of the log, and the number of
+    # submitted disk jobs.
     commit_history: ProgressHistory = attrs.field(factory=ProgressHistory)
+    log_history: ProgressHistory = attrs.field(factory=ProgressHistory)
     disk_job_history: ProgressHistory = attrs.field(factory=ProgressHistory)
     process_usage: Callable[[], ProcessUsage] | None = None
     member: LocalMember | None = None

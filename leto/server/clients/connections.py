@@ -330,6 +330,14 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
         """Return whether this request waits during an outage, and never gets its errors."""
         return self._owner.held_requests.holds(self, request)
 
+    def unless_held(self, rejection: ErrorReply | None, request: Request) -> ErrorReply | None:
+        """Return the rejection of a write, or None if the write waits for disk space instead."""
+        if rejection is None or self._owner.held_requests.waits_instead_of(
+            self, request, rejection
+        ):
+            return None
+        return rejection
+
     @property
     def has_arrived_in_outage(self) -> bool:
         """True if the node holds requests, and has done so ever since this client connected."""

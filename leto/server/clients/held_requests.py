@@ -7,7 +7,7 @@ from typing import Final
 
 from leto.kv import TRANSACTION, WATCH, Command, command_for, unwrap_envelope
 from leto.raft.types import Micros
-from leto.resp import Request
+from leto.resp import ErrorReply, Request
 from leto.server.clients.client_modes import MODES_OF_NODES
 from leto.server.clients.connection_state import ClientState
 from leto.server.host.turn import Turn
@@ -45,6 +45,10 @@ class HeldRequests:
             and client.client_mode not in MODES_OF_NODES
             and _uses_data(request)
         )
+
+    def waits_instead_of(self, client: ClientState, request: Request, error: ErrorReply) -> bool:
+        """Return whether a write is admitted in spite of this error, and waits for its end."""
+        return self._availability.replaces_by_waiting(error) and self.holds(client, request)
 
     @property
     def is_holding(self) -> bool:

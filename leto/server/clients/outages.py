@@ -12,6 +12,9 @@ that holds requests (see `leto.server.log.availability`) behaves like a Redis th
 another shard is left to `leto.server.sharding.calls`, unless it is new: a client that reconnects
 must not find a node that is half up. Celery exits if its keys work, but PUBLISH does not.
 
+A follower with a full disk that holds no requests has a leader, but hears no news from it. After a
+few seconds, its blocked clients get an error, and it closes subscribers and client-side caches.
+
 Invariants:
     1. A held write is never sent to the log after either side has closed its connection.
     2. Operators, other nodes and subscribers of `+switch-master` stay connected.
@@ -22,6 +25,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from leto.server.host.timers import Timer
+from leto.server.log.errors import LOCAL_DISK_FULL
 from leto.server.log.pending import PendingReply
 
 if TYPE_CHECKING:
@@ -68,10 +72,16 @@ class OutageMonitor:
         self._connected = connected
         self._timer = Timer(host.timers, self._poll)
         self._unavailable_since: Micros | None = None
+        self._disk_space = host.disk_space
+        self._full_since: Micros | None = None
+
+    @property
+    def _needs_polling(self) -> bool:
+        return self._availability.may_hold_requests or not self._disk_space.has_space
 
     def start(self) -> None:
-        """Start polling if the settings need it. Call this when the node has booted."""
-        if self._availability.may_hold_requests:
+        """Start polling if necessary. Call this after the boot, and after each disk measurement."""
+        if self._needs_polling and self._timer.deadline is None:
             self._timer.set_in(0)
 
     def close_if_client_has_left(self, client: ClientConnection) -> None:
@@ -84,9 +94,15 @@ class OutageMonitor:
 
     def _poll(self) -> None:
         """Measure how long the node has been unable to serve, and close connections accordingly."""
-        self._timer.set_in(_POLL_INTERVAL_US)
+        if self._needs_polling:
+            self._timer.set_in(_POLL_INTERVAL_US)
+        if not self._availability.lacks_space_for_log:
+            self._full_since = None
+        elif self._full_since is None:
+            self._full_since = self._turn.now
         if not self._availability.is_holding:
             self._unavailable_since, self._availability.served_at = None, self._turn.now
+            self._end_waits_on_full_disk()
             return
         if self._unavailable_since is None:
             self._unavailable_since = self._turn.now
@@ -98,3 +114,14 @@ class OutageMonitor:
             elif _has_held_request(client):
                 client.watch_for_close()
                 self.close_if_client_has_left(client)
+
+    def _end_waits_on_full_disk(self) -> None:
+        """Tell the clients that wait for entries that none will come, if the disk stays full."""
+        availability, full_since = self._availability, self._full_since
+        if full_since is None or self._turn.now - full_since < availability.short_wait_us:
+            return
+        for client in list(self._connected.values()):
+            if client.blocked is not None and client.blocked.waits_for_log:
+                client.blocked.unblock(LOCAL_DISK_FULL)
+            if availability.misses_entries and _expects_pushes(client) and not client.closing:
+                client.drain_and_close()

@@ -178,7 +178,10 @@ class LargeWrites:
         (request,) = write.requests
         body = yield from encode_request_in_steps(request)
         # The node's state and the ACL may have changed meanwhile.
-        rejection = self._admission.check_write() or check_current_permissions(write)
+        rejection, client = self._admission.check_write(), write.connection
+        if isinstance(client, ClientConnection):
+            rejection = client.unless_held(rejection, request)
+        rejection = rejection or check_current_permissions(write)
         if rejection is None and len(body) > self._write_bytes_max:
             rejection = errors.too_large(len(body), self._write_bytes_max)
         if rejection is None and may_grow and len(request) > ELEMENTS_AT_ONCE:

@@ -84,7 +84,7 @@ class TransactionQueuer:
             return _NOT_ALLOWED_IN_MULTI
         kind = self._submitter.kind_of(connection, command, request)
         if kind is Kind.WRITE:
-            rejection = self._admission.check_write()
+            rejection = connection.unless_held(self._admission.check_write(), request)
             if rejection is None and may_grow(request):
                 rejection = self._admission.check_space()
             return rejection

@@ -149,14 +149,16 @@ class AdmissionControl:
             return errors.STOPPING
         if self._turn.now < self._stall_recovery_until:
             return errors.STALLED
-        if self.is_disk_full_follower and raft.leader is not None:
-            return errors.LOCAL_DISK_FULL
         if view.identity.other_cluster_id != NO_CLUSTER:
             return errors.two_clusters(view.identity.cluster_id, view.identity.other_cluster_id)
         if self._has_diverged:
             return errors.LOADING
         # Backpressure: with a full batch and a hung disk, further writes would only pile up.
-        return errors.TOO_MUCH_UNCOMMITTED if self._batches.is_full and raft.disk_has_hung else None
+        if self._batches.is_full and raft.disk_has_hung:
+            return errors.TOO_MUCH_UNCOMMITTED
+        # This comes last, because callers may proxy the write instead, or let it wait for space.
+        is_full = self.is_disk_full_follower and raft.leader is not None
+        return errors.LOCAL_DISK_FULL if is_full else None
 
     def check_space(self) -> ErrorReply | None:
         """Return the error for writes that may add data if disk or memory is full, else None.

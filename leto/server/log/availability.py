@@ -6,7 +6,10 @@ A node can serve while it receives and applies the entries of a current leader. 
 - With `overload-policy wait` and a `-leader-wait` above four seconds, the node *holds* the requests
   of applications while it cannot serve. If that lasts for `-leader-wait`, it is an *outage*, and
   `leto.server.clients.outages` closes their connections. Operators and other nodes keep the usual
-  deadlines.
+  deadlines. A node that holds requests is not ready for a load balancer.
+
+A follower with a full disk cannot serve either, although it passes reads and deletions on to its
+leader. The exception is a leader that rejects new data too: no other node could then do more.
 
 Invariant: a node that has caught up has every entry that it, or the member that it replaces, has
 ever shown to a client.
@@ -14,9 +17,11 @@ ever shown to a client.
 
 from typing import TYPE_CHECKING, Final
 
+from leto.resp import ErrorReply
 from leto.server.host.turn import Turn
 from leto.server.log.admission import AdmissionControl
 from leto.server.log.batches import WriteBatcher
+from leto.server.log.errors import LOCAL_DISK_FULL
 from leto.server.settings import Limits, OverloadPolicy
 from leto.wire import NO_CLUSTER
 
@@ -34,6 +39,7 @@ class Availability:
         may_hold_requests: True if the node has started with the settings for holding requests.
         outage_after_us: How long it holds them.
         leader_wait_us: How long a request that is not held waits for a leader.
+        short_wait_us: How long a request may wait, so that an error still comes in time.
         served_at: When a poll has last found that the node holds no requests.
         has_caught_up: True once `may_read_locally` will always return True.
     """
@@ -42,11 +48,11 @@ class Availability:
         self, turn: Turn, limits: Limits, admission: AdmissionControl, batches: WriteBatcher
     ) -> None:
         is_wait_long = limits.leader_wait_us > max(limits.reply_within_us, SHORT_LEADER_WAIT_MAX_US)
-        self._short_wait_us = limits.reply_within_us * 3 // 4
+        self.short_wait_us = limits.reply_within_us * 3 // 4
         self.may_hold_requests = is_wait_long and limits.overload_policy is OverloadPolicy.WAIT
         self.outage_after_us = limits.leader_wait_us
         self.leader_wait_us = (
-            self._short_wait_us if self.may_hold_requests else limits.leader_wait_us
+            self.short_wait_us if self.may_hold_requests else limits.leader_wait_us
         )
         self.served_at: Micros = 0
         self.has_caught_up = False
@@ -67,6 +73,23 @@ class Availability:
         """True if requests are being held at this moment, because the node cannot serve."""
         return self.holds_requests and bool(self.find_obstacle())
 
+    @property
+    def lacks_space_for_log(self) -> bool:
+        """True if this node has a leader, but no disk space for that leader's entries."""
+        view = self._admission.cluster_view
+        has_leader = view is not None and view.raft.leader is not None
+        return has_leader and self._admission.is_disk_full_follower
+
+    @property
+    def misses_entries(self) -> bool:
+        """True if the leader has committed entries for which this node has no disk space."""
+        view = self._admission.cluster_view
+        return view is not None and self.lacks_space_for_log and view.raft.lag > 0
+
+    def replaces_by_waiting(self, error: ErrorReply) -> bool:
+        """Return whether an application's write is held instead of getting this error."""
+        return error is LOCAL_DISK_FULL and self.is_holding
+
     def find_obstacle(self) -> str:
         """Return why this node cannot serve at this moment, or an empty string if it can."""
         admission, view = self._admission, self._admission.cluster_view
@@ -78,8 +101,9 @@ class Availability:
             return "no leader is known"
         if view.identity.other_cluster_id != NO_CLUSTER:
             return "this node seems to belong to another cluster"
-        if admission.is_disk_full_follower and view.raft.lag:
-            return "the disk is too full for the leader's entries"
+        if admission.is_disk_full_follower:
+            is_cluster_full = view.raft.does_leader_lack_space
+            return "" if is_cluster_full else "the disk is too full for the leader's entries"
         is_current = self._batches.applied_term == view.raft.current_term
         return "" if is_current else "this node has not caught up with its leader"
 
@@ -112,5 +136,5 @@ class Availability:
         view = self._admission.cluster_view
         if view is None or self._admitted_index is None or view.raft.leader is not None:
             return False
-        has_waited = self._turn.now - self._booted_at >= self._short_wait_us
+        has_waited = self._turn.now - self._booted_at >= self.short_wait_us
         return has_waited and view.raft.last_applied >= view.raft.commit_index

@@ -138,6 +138,7 @@ class ServerIncarnation:
             may_requests_wait=lambda: self.server.status.admission.overload.extends_deadlines,
             ends_tracking_at_split=scenario.standalone and bool(scenario.planned_splits),
             simulated_now=lambda: cluster.scheduler.now,
+            is_disk_full=lambda: not self.server.status.disk_space.has_space,
             may_close_any=scenario.writes is WriteMode.READONLY,
             is_enabled=scenario.workload.clients > 0,  # not for a user's own requests
         )
@@ -296,6 +297,8 @@ class ServerIncarnation:
 
     def _observe_leader(self, status: Status) -> None:
         """Record whether the server has found no leader in time, or needs none but itself."""
+        if (outages := self.connection_checker.outages) is not None:
+            outages.observe_leader()
         if status.leader is None and not self.may_serve_snapshot:
             wait_us = self._cluster.scenario.limits.reply_within_us * 3 // 4
             self.may_serve_snapshot = (

@@ -4,8 +4,9 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import Limits, OverloadPolicy, WriteMode
+from leto.server.admin.health import find_conditions, is_serving
 from leto.server.log import errors
-from leto.server.world import InputEnded
+from leto.server.world import DiskSpaceMeasured, InputEnded
 
 RECOMMENDED = Limits(overload_policy=OverloadPolicy.WAIT, leader_wait_us=6_000_000)
 WAITING = (
@@ -69,6 +70,90 @@ def test_a_node_that_cannot_serve_closes_its_applications_without_an_error(world
     assert [True] * len(clients) == [client.is_closed for client in clients]
     assert [] == errors_of(clients)
     assert 1 == len(machine.messages("closing connections that cannot be served"))
+
+
+def fill_disk(world, *machines):
+    for machine in machines:
+        machine.tell(DiskSpaceMeasured(RECOMMENDED.disk_reserve_bytes // 2))
+    world.run(300)
+
+
+def is_ready(machine):
+    return is_serving(find_conditions(machine.node.status))
+
+
+@pytest.mark.parametrize("is_log_growing", [False, True])
+def test_a_full_follower_holds_and_closes_its_applications(world, is_log_growing):
+    leader, full, _ = start(world)
+    clients = connect(world, full, *LISTENING)
+    fill_disk(world, full)
+    if is_log_growing:
+        assert OK == world.client(leader).execute("SET other value")
+
+    clients += connect(
+        world, full, ["INCR a"], *WAITING[3:], *LISTENING[2:4], ["SADD set" + " x" * 20_000]
+    )
+    world.run(5_000)
+    closed_early = [client for client in clients if client.is_closed]
+    world.run(3_000)
+
+    assert [] == closed_early
+    assert [True] * len(clients) == [client.is_closed for client in clients]
+    assert [] == errors_of(clients)
+    assert not is_ready(full)
+
+
+def test_a_full_follower_still_reads_and_deletes_during_its_outage(world):
+    leader, full, _ = start(world)
+    fill_disk(world, full)
+    assert OK == world.client(leader).execute("SET a 1")
+    world.run(7_000)
+
+    (client,) = connect(world, full, ["GET a", "DEL a", "GET a"])
+    world.run(500)
+
+    assert [b"1", 1, None] == client.received()
+
+
+def test_a_write_that_waits_for_disk_space_keeps_its_place(world):
+    _, full, _ = start(world)
+    fill_disk(world, full)
+    (client,) = connect(world, full, ["INCR a", "GET a", "DEL a", "INCR a"])
+    world.run(2_000)
+
+    full.tell(DiskSpaceMeasured(1 << 40))
+    world.run(500)
+
+    assert [1, b"1", 1, 1] == client.received()
+    assert is_ready(full)
+
+
+@pytest.mark.parametrize("first_full", [0, 1], ids=["all", "both followers"])
+def test_all_nodes_stay_ready_while_the_leader_rejects_new_data(world, first_full):
+    machines = start(world)
+    assert OK == world.client(machines[0]).execute("SET a 1")
+    fill_disk(world, *machines[first_full:])
+    world.run(7_000)
+
+    (client,) = connect(world, machines[1], ["INCR b", "GET a", "DEL a"])
+    world.run(500)
+
+    assert [errors.LOCAL_DISK_FULL, b"1", 1] == client.received()
+    assert [True] * 3 == [is_ready(machine) for machine in machines]
+
+
+def test_by_default_a_full_follower_stays_ready_and_tells_its_waiting_clients(world):
+    leader, full, _ = start(world, Limits())
+    blocked = connect(world, full, *LISTENING[2:4], ["BLPOP jobs 2"])
+    listeners = connect(world, full, *LISTENING[:2], LISTENING[4])
+    fill_disk(world, full)
+
+    assert 2 == world.client(leader).execute("RPUSH jobs a b")
+    world.run(4_000)
+
+    assert [[errors.LOCAL_DISK_FULL]] * 3 == [client.received() for client in blocked]
+    assert [True] * 3 == [client.is_closed for client in listeners]
+    assert is_ready(full)
 
 
 def test_requests_outlast_a_wait_that_is_shorter_than_the_setting(world):

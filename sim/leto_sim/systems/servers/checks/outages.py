@@ -51,10 +51,15 @@ class OutageChecker:
     _node: ObservedNode
     _deadline_us: Micros
     _cut_off_us: Micros = 0  # without the time in which the process was paused
+    may_reject_for_space: bool = False  # its leader has rejected writes for that reason too
 
     def on_contact(self) -> None:
         """Note that the server is not cut off, or needs no other node."""
         self._cut_off_us = 0
+
+    def observe_leader(self) -> None:
+        """Note whether the whole cluster is full, so that no other node could do better."""
+        self.may_reject_for_space |= self._node.status.does_leader_lack_space
 
     def advance(self, elapsed_us: Micros) -> None:
         """Add time in which the server has been running."""
@@ -74,7 +79,12 @@ class OutageChecker:
 
         `queued` is the client's transaction, which is an operator's if it has such a command.
         """
-        if not isinstance(reply, ErrorReply) or not reply.message.startswith(_OUTAGE_CODES):
+        if not isinstance(reply, ErrorReply):
+            return
+        if reply == errors.LOCAL_DISK_FULL:
+            self.observe_leader()  # it may have heard from its leader in this very turn
+        is_own_disk_error = reply == errors.LOCAL_DISK_FULL and not self.may_reject_for_space
+        if not (is_own_disk_error or reply.message.startswith(_OUTAGE_CODES)):
             return
         is_script = request[0].upper().startswith((b"EVAL", b"FCALL"))
         is_operator = any(command[0].upper() in {b"CONFIG", b"FUNCTION"} for command in queued)

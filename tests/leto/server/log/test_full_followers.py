@@ -1,0 +1,105 @@
+"""Deleting data frees the disks that the nodes' own files have filled."""
+
+import pytest
+
+from leto.resp import OK
+from leto.server import Limits
+from leto.server.admin.health import find_conditions
+from leto.server.world import DiskSpaceMeasured
+
+pytestmark = pytest.mark.extended
+
+RESERVE_BYTES = 1_000_000
+LIMITS = Limits(disk_reserve_bytes=RESERVE_BYTES, log_ahead_bytes=4_000)
+VALUE = "x" * 50_000
+
+
+class Disks:
+    """A cluster whose second node has a small disk."""
+
+    def __init__(self, world):
+        self.world = world
+        self.leader, self.small, self.other = self.machines = world.cluster(limits=LIMITS)
+        self.client = world.client(self.leader)
+        self.capacity_bytes = 2 * RESERVE_BYTES
+
+    def run(self, duration_ms):
+        """Let time pass, in which the nodes measure their disks."""
+        for _ in range(duration_ms // 100):
+            free_bytes = self.capacity_bytes - sum(map(len, self.small.files.values()))
+            assert free_bytes >= RESERVE_BYTES // 8
+            for machine in self.machines:
+                machine.tell(DiskSpaceMeasured(free_bytes if machine is self.small else 1 << 40))
+            self.world.run(100)
+
+    def write(self, count):
+        for number in range(count):
+            assert OK == self.client.execute(f"SET key{number} {VALUE}")
+            self.run(100)
+
+
+@pytest.fixture
+def disks(world):
+    """The small disk is full, and the other nodes have four times as much data."""
+    disks = Disks(world)
+    disks.write(40)
+    disks.run(5_000)
+    assert not disks.small.raft.has_disk_space
+    return disks
+
+
+def problems_of(machine):
+    return {condition.name: condition.text for condition in find_conditions(machine.node.status)}
+
+
+@pytest.mark.parametrize("does_leader_die", [False, True])
+def test_a_deletion_frees_a_follower_that_is_far_behind(disks, does_leader_die):
+    assert OK == disks.client.execute("FLUSHALL")
+    disks.world.run(100)
+    if does_leader_die:
+        disks.leader.kill()
+
+    disks.run(5_000)
+
+    assert disks.small.raft.has_disk_space
+    assert 0 == disks.world.client(disks.small).execute("DBSIZE")
+    assert OK == disks.world.client(disks.world.leader()).execute("SET a 1")
+
+
+def test_the_leader_names_a_full_follower_and_takes_few_snapshots_for_it(disks):
+    snapshots = set()
+    for number in range(20):
+        assert OK == disks.client.execute(f"SET counter {number}")
+        disks.run(1_000)
+        snapshots.add(disks.leader.raft.snapshot.last_included)
+
+    assert len(snapshots) <= 3
+    assert "id2 is" in problems_of(disks.leader)["member_behind"]
+    assert "its disk is full: delete keys" in problems_of(disks.leader)["member_behind"]
+
+
+def test_a_leader_that_cannot_commit_names_the_disk_and_a_remedy_that_works(disks):
+    disks.leader.kill()
+    disks.run(13_000)
+    text = problems_of(disks.other)["commit_needs_space"]
+    disks.run(10_000)
+
+    disks.capacity_bytes *= 4
+    disks.run(2_000)
+
+    assert "the disk of id2 has no space for its entries: delete other files there" in text
+    assert disks.other.messages(text)
+    assert OK == disks.world.client(disks.other).execute("SET a 1")
+
+
+def test_a_restarted_node_still_frees_its_own_log(world):
+    disks = Disks(world)
+    for _ in range(12):
+        disks.write(1)
+    disks.small.kill()
+    disks.small.start()
+
+    disks.capacity_bytes = 3 * RESERVE_BYTES // 2
+    disks.run(3_000)
+
+    assert disks.small.raft.has_disk_space
