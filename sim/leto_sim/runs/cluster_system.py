@@ -23,7 +23,6 @@ from typing import Any, Final
 import attrs
 
 from leto.machine import StateMachine
-from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
 from leto.resp import Reply
@@ -358,7 +357,6 @@ class ClusterSystem(System, ABC):
         logs = [host.durable_state.log for host in hosts]
         logs += [host.memory_log for host in hosts if host.memory_log is not None]
         configurations = checkers.configurations.committed_and_pending(logs)
-        has_transitional = any(map(_is_transitional, configurations))
         undamaged = [host for host in hosts if not host.is_damaged]
         rng.shuffle(undamaged)
 
@@ -369,7 +367,7 @@ class ClusterSystem(System, ABC):
                 can_lead(configuration, ids.__contains__) for configuration in configurations
             )
 
-        if not configurations or has_transitional or not is_quorum(undamaged):
+        if not configurations or not is_quorum(undamaged):
             return ()
         chosen = undamaged
         for host in undamaged:
@@ -519,10 +517,3 @@ class ClusterSystem(System, ABC):
         """Replace the numeric node ids in a checker's explanation with the nodes' names."""
         name_of = self._world.name_of
         return _NODE_ID.sub(lambda match: name_of(NodeId(int(match.group()))), explanation)
-
-
-def _is_transitional(configuration: Configuration) -> bool:
-    """Return whether the leader will replace this configuration by itself."""
-    return configuration.is_joint or any(
-        member.role is MemberRole.JOINING for member in configuration.members
-    )

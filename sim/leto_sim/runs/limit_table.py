@@ -49,6 +49,7 @@ CONSTANTS: Final[Mapping[str, str]] = {
     "LARGE_REQUEST_BYTES": "leto.server.clients.connections:_LARGE_REQUEST_BYTES",
     "LARGE_REPLY_BYTES": "leto.server.clients.reply_queue:_LARGE_REPLY_BYTES",
     "STEP_PAUSE_US": "leto.server.host.background:_STEP_PAUSE_US",
+    "RESIDUAL_LOG_BYTES": "leto.server.host.disk_space:_RESIDUAL_LOG_BYTES",
     "SNAPSHOT_REQUEST_INTERVAL_US": "leto.server.host.disk_space:SNAPSHOT_REQUEST_INTERVAL_US",
     "CANCELLED_ENTRIES_MAX": "leto.server.host.timers:CANCELLED_ENTRIES_MAX",
     "ACL_RULES_MAX": "leto.server.keys.acl_command:RULES_MAX",

@@ -35,6 +35,21 @@ class Frequency:
     weight: float
 
 
+@attrs.frozen(kw_only=True)
+class Variant:
+    """A share of a walk's seeds whose limits must fit together, and cannot be drawn one by one.
+
+    Attributes:
+        share: The fraction of the seeds.
+        limit_choices: Candidate values that replace those of the walk, or add to them.
+        steps_max: The most steps that these seeds take before their ending.
+    """
+
+    share: float
+    limit_choices: Mapping[str, Sequence[int | None]]
+    steps_max: int
+
+
 def action(share: float = 0.5, weight: float = 1.0) -> Callable[[MethodT], MethodT]:
     """Mark a method of a walk as a kind of step. The method gets the step's random generator.
 
@@ -67,6 +82,7 @@ class Walk(Run):
         runs_user_machines: Whether it can run a user's state machine and workload.
         has_cluster: Whether it can check a user's invariants, and inject their custom faults.
         limit_choices: The candidate values of each limit (see `Limit`). None keeps the default.
+        variants: The groups of seeds that have special limits.
         step_counts: The candidates for the largest number of steps.
         node_counts: The candidates for the number of nodes.
         favourite_counts: The candidates for the number of actions that a seed takes as often as
@@ -79,6 +95,7 @@ class Walk(Run):
     runs_user_machines: ClassVar[bool] = False
     has_cluster: ClassVar[bool] = False
     limit_choices: ClassVar[Mapping[str, Sequence[int | None]]] = {}
+    variants: ClassVar[Sequence[Variant]] = ()
     step_counts: ClassVar[Sequence[int]] = (10, 30, 100)
     node_counts: ClassVar[Sequence[int]] = (1,)
     favourite_counts: ClassVar[Sequence[int]] = (0,)
@@ -133,6 +150,11 @@ class Walk(Run):
         }
 
     @classmethod
+    def limit_names(cls) -> set[str]:
+        """Return the names of all limits that a seed may draw."""
+        return set(cls.limit_choices).union(*(variant.limit_choices for variant in cls.variants))
+
+    @classmethod
     def _create(cls, scenario: WalkScenario, under_test: SystemUnderTest, *, traced: bool) -> Self:
         with replaced_constants(scenario.constants):
             return cls(scenario, under_test, traced=traced)
@@ -144,14 +166,21 @@ class Walk(Run):
         """Draw a seed's scenario: its limits, its steps, and by default its node count."""
         rng = stream(seed, cls.level)
         drawn_nodes = rng.choice(cls.node_counts)
-        values = {name: rng.choice(choices) for name, choices in cls.limit_choices.items()}
+        values = _draw_limits(cls.limit_choices, rng)
+        plan = cls._draw_steps(rng, stream(seed, "favourites"))
+        variant_rng = stream(seed, "variant")
+        for variant in cls.variants:
+            if variant_rng.random() < variant.share:
+                values |= _draw_limits(variant.limit_choices, variant_rng)
+                plan = plan[: variant_rng.randint(0, variant.steps_max)]
+                break
         return WalkScenario(
             level=cls.level,
             seed=seed,
             nodes=nodes or drawn_nodes,
             events_max=events_max,
             limits=tuple(Limit(name, value) for name, value in values.items() if value is not None),
-            plan=cls._draw_steps(rng, stream(seed, "favourites")),
+            plan=plan,
         )
 
     @classmethod
@@ -179,5 +208,9 @@ class Walk(Run):
                     f"unknown action {step.action}; the actions are {', '.join(actions)}"
                 )
         for name in (limit.name for limit in scenario.limits):
-            if not (places_of(name) if name.isupper() else name in cls.limit_choices):
+            if not (places_of(name) if name.isupper() else name in cls.limit_names()):
                 raise InvalidWalk(f"no such limit: {name}")
+
+
+def _draw_limits(choices: Mapping[str, Sequence[int | None]], rng: Random) -> dict[str, int | None]:
+    return {name: rng.choice(candidates) for name, candidates in choices.items()}

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.skipif(is_compiled(), reason="compiled constants cannot
 
 
 def test_the_table_has_exactly_the_constants_that_walks_shrink():
-    limits = {limit for name in WALKS for limit in resolve_name(ALL_LEVELS[name]).limit_choices}
+    limits = {limit for name in WALKS for limit in resolve_name(ALL_LEVELS[name]).limit_names()}
 
     assert set(CONSTANTS) == set(filter(str.isupper, limits))
 

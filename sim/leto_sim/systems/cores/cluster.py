@@ -97,6 +97,8 @@ class CoreCluster:
         self.last_turn: tuple[CoreProcess, Event, Sequence[Action]] | None = None
         self._hosts_by_id: dict[NodeId, CoreHost] = {}
         self.muted_nodes: set[NodeId] = set()  # all messages from these nodes are dropped
+        # Unlike a cut link, these also lose the messages that are already on their way.
+        self.muted_links: set[tuple[NodeId, NodeId]] = set()
         self.traps: dict[NodeId, Trap] = {}
         self.new_request_id: Callable[[], RequestId] = count(1).__next__
         self._node_id_rng = stream(self.seed, "node ids")
@@ -208,9 +210,10 @@ class CoreCluster:
         )
 
     def _deliver(self, source: NodeId, target: NodeId, message: Message) -> None:
-        """Pass a message to the target's process, unless it is down or the sender is muted."""
+        """Pass a message to the target's process, unless it is down or the message is muted."""
         host = self._hosts_by_id.get(target)
-        if host is None or host.process is None or source in self.muted_nodes:
+        is_muted = source in self.muted_nodes or (source, target) in self.muted_links
+        if host is None or host.process is None or is_muted:
             return
         if self.network.recorder is not None and not host.process.has_ended:
             is_handled_now = not host.process.processor.is_deferring

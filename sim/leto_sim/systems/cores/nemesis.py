@@ -27,6 +27,10 @@ _EXTRA_OUTGOING_CUT_HEARTBEATS: Final = 3
 # After healing, this many mean sync tails fit into an election timeout.
 _SYNC_TAILS_PER_TIMEOUT: Final = 20
 
+_SNAPSHOT_BYTES_IN_RESERVE: Final = (
+    200  # so that some snapshots fit on a full disk, and some do not
+)
+
 
 class CoreNemesis(nemesis.Nemesis[CoreHost]):
     """The nemesis of node-level runs, which adds faults that are timed by Raft's own events."""
@@ -324,9 +328,12 @@ class CoreNemesis(nemesis.Nemesis[CoreHost]):
     def set_disk_full(self, name: str, *, is_full: bool, including_reserve: bool) -> None:
         """Tell the named node, if it is running, whether its disk is full."""
         if process := self.process(name):
-            process.deliver(
-                ev.DiskSpaceChanged(has_room=not is_full, has_reserve=not including_reserve)
+            space = ev.DiskSpaceChanged(
+                has_room=not is_full,
+                has_reserve=not including_reserve,
+                snapshot_bytes_max=0 if including_reserve else _SNAPSHOT_BYTES_IN_RESERVE,
             )
+            process.deliver(space)
 
     def _victim_host(self, victim: f.Victim) -> CoreHost | None:
         name = self.resolve_victim(victim)

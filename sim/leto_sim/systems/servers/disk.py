@@ -11,7 +11,7 @@ that data, but no later sync makes it durable unless it is written again.
 
 import pickle
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from enum import Enum
 from random import Random
@@ -137,6 +137,7 @@ class SimulatedDirectory:
         self.durable_files: dict[str, SimulatedFile] = {}  # the entries that survive a power cut
         # Directory changes since the last sync: a name and its new file, or None for a deletion.
         self._unsynced: list[tuple[str, SimulatedFile | None]] = []
+        self.capacity_bytes: int | None = None  # of its file system; None if there is no limit
         self._is_dirty = False  # a failed sync clears this, and any change sets it again
 
     def copy(self) -> "SimulatedDirectory":
@@ -150,6 +151,32 @@ class SimulatedDirectory:
         return tuple(
             world.FileFound(name, len(file.content)) for name, file in sorted(self._names.items())
         )
+
+    @property
+    def used_bytes(self) -> int:
+        """The total size of the files."""
+        return sum(len(file.content) for file in self._names.values())
+
+    def has_space_for(self, operations: Iterable[disk_ops.DiskOperation]) -> bool:
+        """Return whether the files stay within `capacity_bytes` during these operations."""
+        if self.capacity_bytes is None:
+            return True
+        sizes = {name: len(file.content) for name, file in self._names.items()}
+        for operation in operations:
+            match operation:
+                case disk_ops.WriteAt(file=name, offset=offset, data=data):
+                    sizes[name] = max(sizes.get(name, 0), offset + len(data))
+                case disk_ops.Truncate(file=name, size_bytes=size_bytes):
+                    sizes[name] = size_bytes
+                case disk_ops.Rename(file=name, to=to):
+                    sizes[to] = sizes.pop(name, 0)
+                case disk_ops.Delete(file=name):
+                    sizes.pop(name, None)
+                case _:
+                    pass
+            if sum(sizes.values()) > self.capacity_bytes:
+                return False
+        return True
 
     def names_of(self, file: SimulatedFile) -> list[str]:
         """Return the file's current name and its durable name, without duplicates.
@@ -345,7 +372,7 @@ class DiskQueue:
             done_count = self._rng.randint(0, len(operations))
             with suppress(StepFailed):
                 for operation in operations[:done_count]:
-                    if self._is_out_of_space(operation):
+                    if self._lacks_space_for([operation]):
                         return
                     self._directory.perform(operation)
                 for operation in operations[done_count : done_count + 1]:
@@ -358,16 +385,18 @@ class DiskQueue:
         # The disk has stalled since the job was queued.
         if self._finish_times[0] > self._scheduler.now:
             self._scheduler.at(self._finish_times[0], self._finish_job)
-        elif any(map(self._is_out_of_space, self._queue[0].steps)):
+        elif self._lacks_space_for(self._queue[0].steps):
             self._scheduler.after(RETRY_US, self._finish_job)
             self._deliver(world.DiskSpaceMeasured(0))
         else:
             self._finish_times.popleft()
             self._deliver(self._perform(self._queue.popleft()))
 
-    def _is_out_of_space(self, operation: disk_ops.DiskOperation) -> bool:
-        """Return whether the operation is a write, and the disk is completely full."""
-        return self.free_space is FreeSpace.NONE and isinstance(operation, disk_ops.WriteAt)
+    def _lacks_space_for(self, operations: Sequence[disk_ops.DiskOperation]) -> bool:
+        """Return whether one of the operations is a write for which the disk has no space."""
+        if self.free_space is FreeSpace.NONE:
+            return any(isinstance(operation, disk_ops.WriteAt) for operation in operations)
+        return not self._directory.has_space_for(operations)
 
     def _perform(self, job: world.DiskJob) -> world.ServerEvent:
         """Perform a job, and return the event for its success or failure.

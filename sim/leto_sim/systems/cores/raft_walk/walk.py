@@ -13,6 +13,7 @@ import attrs
 from leto.raft import Config
 from leto.raft import events as ev
 from leto.raft.actions import Action, RoleName, Send, Trace
+from leto.raft.configuration import ChangeRole, MemberRole
 from leto.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
@@ -32,7 +33,7 @@ from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.cluster_walk import HEARTBEAT_US, ClusterWalk
 from leto_sim.runs.level import CLUSTER_CHECKS
 from leto_sim.runs.system_under_test import SystemUnderTest
-from leto_sim.runs.walk import action
+from leto_sim.runs.walk import Variant, action
 from leto_sim.runs.walk_scenario import WalkScenario
 from leto_sim.systems.cores.cluster import CoreHost
 from leto_sim.systems.cores.disk import DiskSpeed
@@ -61,6 +62,7 @@ _RESPONSE_TYPES: Final[Mapping[type, type]] = {
     RequestVote: RequestVoteResponse,
 }
 _EVENTS_PER_STEP_MAX: Final = 40
+_EVENTS_PER_ELECTION_MAX: Final = 150
 _TYPICAL_DURATION_US: Final = 20 * HEARTBEAT_US  # a user's custom faults come within this time
 _LEAKED_AGE_MESSAGES: Final = 6  # a leaked message is among this many last ones of its type
 _Turn: TypeAlias = tuple[
@@ -126,6 +128,13 @@ class RaftWalk(ClusterWalk):
         "FIRST_CHUNK_BYTES": (None, 3),
         "HEARTBEATS_BEFORE_RESENDING": (None, 2),
     }
+    variants = (
+        Variant(
+            share=0.2,
+            limit_choices={"interrupted_leaders": (2, 2, 3), "heals_quorum_first": (1,)},
+            steps_max=2,
+        ),
+    )
 
     def __init__(self, scenario: WalkScenario, system: SystemUnderTest, *, traced: bool) -> None:
         super().__init__(scenario, system, traced=traced)
@@ -174,11 +183,36 @@ class RaftWalk(ClusterWalk):
 
     def finish(self) -> None:
         """Heal all faults, and check that the cluster recovers."""
+        rng = stream(self.scenario.seed, "interruptions")
+        for _ in range(self.scenario.option("interrupted_leaders")):
+            self._interrupt_leader(rng)
+        self._cluster.muted_links.clear()
         self.system.recover()
         self.system.quiesce()
         if self.scenario.option("fails_over_in_the_end"):
             check_failover(self.system, stream(self.scenario.seed, "failover"))
         self.system.check()
+
+    def _interrupt_leader(self, rng: Random) -> None:
+        """Let the next leader change some roles, while its messages reach one node at most."""
+        cluster = self._cluster
+        self._wait_until(lambda: cluster.leader is not None, _EVENTS_PER_ELECTION_MAX)
+        if not cluster.muted_links:
+            self.wait(rng)  # the first leader may get its earlier entries committed
+        leader = cluster.leader
+        if leader is None or leader.processor.is_deferring or self.system.operator.is_recovering:
+            return
+        listener = rng.choice(cluster.hosts)
+        cluster.muted_links |= {
+            (leader.node_id, host.node_id) for host in cluster.hosts if host is not listener
+        }
+        self.journal.log_fault("leader muted", f"{leader.name} reaches only {listener.name}")
+        role = rng.choice((MemberRole.VOTER, MemberRole.LEARNER))
+        members = [each for each in leader.status.configuration.members if each.role is not role]
+        changed = rng.sample(members, min(len(members), rng.choice((1, 1, 2))))
+        changes = tuple(ChangeRole(member.node_id, role) for member in changed)
+        self._request(leader, partial(ev.ChangeRequested, changes=changes))
+        self._wait_until(lambda: cluster.leader is not leader)
 
     # --- Choosing nodes and times ---
 
@@ -491,12 +525,13 @@ def _node_scenario(walk: WalkScenario) -> Scenario:
     if walk.option("checks_snapshot_receivers"):
         config = attrs.evolve(config, checks_snapshot_receivers=True)
     priorities = [priority_rng.randint(1, 3) for _ in range(walk.nodes)]
+    extra_learners = int(walk.option("interrupted_leaders") > 0)  # so that there is one to promote
     return Scenario(
         seed=walk.seed,
         duration_us=_TYPICAL_DURATION_US,
         priorities=tuple(priorities) if config.hand_back_after_us else (),
-        nodes=walk.nodes,
-        learners=min(walk.option("learners"), walk.nodes - 1),
+        nodes=walk.nodes + extra_learners,
+        learners=min(walk.option("learners"), walk.nodes - 1) + extra_learners,
         config=config,
         weather=walk.settings("network", NetworkConditions()),
         disk=walk.settings("disk", DiskSpeed()),

@@ -7,6 +7,7 @@
 - `bootstrap`: the bootstrap of a cluster of which one node is down.
 - `stray_server`: a server that is started by mistake at a member's address.
 - `copies`: servers that are started by mistake from a copy of a member's directory.
+- `small_disks`: the ending in which the servers' own files fill their disks.
 - `turns`, `in_flight`: the moments at which a fault can be aimed.
 - `parameters`: random changes with CONFIG SET.
 """
