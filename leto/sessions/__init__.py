@@ -2,6 +2,7 @@
 
 The modules, in reading order:
     - `table`: the sessions and their cached results.
+    - `overlay`: the changes of a temporary copy of the table.
     - `machine`: a wrapper that adds sessions to any state machine.
     - `client`: the encoding of session commands, and their sequence numbers.
     - `epochs`: how ids stay unique when a recovery discards log entries.

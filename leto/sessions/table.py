@@ -26,11 +26,12 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from enum import IntEnum
 from operator import attrgetter
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 
 from leto.sessions.epochs import follows_recovery, next_epoch, session_number
+from leto.sessions.overlay import Overlay, fork_of
 
 SESSION_TTL_MS: Final = 3_600_000
 """The default time after which an idle session expires. §6.3 suggests about an hour."""
@@ -113,6 +114,10 @@ class FrozenSessions:
     sessions: Sequence[LiveSession]  # shared with the table; do not modify
 
 
+_Sessions: TypeAlias = OrderedDict[int, LiveSession] | Overlay[LiveSession]
+_IdsByOwner: TypeAlias = dict[bytes | None, OrderedDict[int, None] | Overlay[None]]
+
+
 class SessionTable:
     """The client sessions of one state machine, with the cached results of their commands.
 
@@ -130,9 +135,9 @@ class SessionTable:
         self._stamp_ms = 0
         self._registered_count = 0
         self._generation = 0
-        self._sessions: OrderedDict[int, LiveSession] = OrderedDict()  # invariant 2
+        self._sessions: _Sessions = OrderedDict()  # invariant 2
         # The ids of each owner's sessions, in the same order; None until a full table needs them.
-        self._ids_by_owner: dict[bytes | None, OrderedDict[int, None]] | None = None
+        self._ids_by_owner: _IdsByOwner | None = None
         # Tables that `restore` has replaced, which are freed gradually.
         self._pending_free: list[OrderedDict[int, LiveSession]] = []
         self._result_count = 0
@@ -172,6 +177,8 @@ class SessionTable:
             stamp_ms: The timestamp of the current command. It is ignored if it is in the past.
         """
         self._stamp_ms = max(self._stamp_ms, stamp_ms)  # a new leader's clock may be behind
+        if isinstance(self._sessions, Overlay):
+            return  # a fork frees nothing, and expired sessions are invisible anyway
         if self._pending_free:
             for _ in range(_SWEPT_SESSIONS_MAX):
                 self._free_one_discarded_session()
@@ -296,7 +303,9 @@ class SessionTable:
         fork = SessionTable(ttl_ms=self._ttl_ms, sessions_max=self._sessions_max)
         fork._stamp_ms, fork._registered_count = self._stamp_ms, self._registered_count
         fork._generation = self._generation + 1  # so it copies each session that it changes
-        fork._sessions = self._sessions.copy()
+        fork._sessions = fork_of(self._sessions)
+        if self._ids_by_owner is not None:
+            fork._ids_by_owner = {owner: fork_of(ids) for owner, ids in self._ids_by_owner.items()}
         return fork
 
     def freeze(self) -> FrozenSessions:
@@ -319,7 +328,8 @@ class SessionTable:
             stamp_ms: The table's time in the snapshot.
             registered: The number of sessions that were ever registered.
         """
-        self._pending_free.append(self._sessions)
+        if not isinstance(self._sessions, Overlay):
+            self._pending_free.append(self._sessions)
         self._sessions, self._ids_by_owner = OrderedDict(), None
         self._result_count = self._result_bytes = self._owner_bytes = 0
         self._stamp_ms = stamp_ms
@@ -368,7 +378,7 @@ class SessionTable:
             for session in self._sessions.values():
                 _index_by_owner(ids_by_owner, session)
         # The order of the owners differs between nodes, so the ids decide a tie.
-        return min([(-len(ids), next(iter(ids))) for ids in ids_by_owner.values()])[1]
+        return min([(-len(ids), next(iter(ids))) for ids in ids_by_owner.values() if ids])[1]
 
     def _is_expired(self, session: LiveSession) -> bool:
         return session.active_ms < self._stamp_ms - self._ttl_ms
@@ -423,8 +433,6 @@ class SessionTable:
         self._result_bytes -= sum(map(len, session.results.values()))
 
 
-def _index_by_owner(
-    ids_by_owner: dict[bytes | None, OrderedDict[int, None]], session: LiveSession
-) -> None:
+def _index_by_owner(ids_by_owner: _IdsByOwner, session: LiveSession) -> None:
     """Add a session as the most recently used one of its owner."""
     ids_by_owner.setdefault(session.owner, OrderedDict())[session.session_id] = None
