@@ -7,13 +7,22 @@ command has already fetched, so that such a write changes a copy.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Final
 
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.meter import ResourceMeter
 from leto.resp import IncrementalAggregate, Reply
-from leto.steps import ELEMENTS_AT_ONCE, Element, Incremental, Result, Steps, iter_chunks, run_steps
+from leto.steps import (
+    ELEMENTS_AT_ONCE,
+    ELEMENTS_PER_STEP,
+    Element,
+    Incremental,
+    Result,
+    Steps,
+    iter_chunks,
+    run_steps,
+)
 
 _WORK_PER_ELEMENT: Final = 20  # work units for each element that a command processes
 _ELEMENT_BYTES: Final = 64  # the least memory that an element needs
@@ -31,6 +40,48 @@ def run_stepwise(
         return run_steps(steps)
     _prepare_steps(keyspace, element_count)
     return Incremental(steps)
+
+
+def run_search(keyspace: Keyspace, steps: Steps[Result]) -> Result | Incremental[Result]:
+    """Run a search, whose `steps` charge as they go, until it ends or has done a step's work.
+
+    Return its result, or an `Incremental` with the remaining steps.
+    """
+    meter = keyspace.meter
+    end_work = meter.search_work_done + _WORK_PER_ELEMENT * ELEMENTS_AT_ONCE
+    try:
+        while meter.search_work_done < end_work:
+            next(steps)
+    except StopIteration as end:
+        result: Result = end.value
+        return result
+    keyspace.start_new_generation()
+    return Incremental(_after_pause(steps))
+
+
+def _after_pause(steps: Steps[Result]) -> Steps[Result]:
+    yield
+    return (yield from steps)
+
+
+def examine_in_chunks(
+    keyspace: Keyspace, elements: Iterable[Element], wanted_count: int, weight: int = 1
+) -> Iterator[list[Element]]:
+    """Yield the elements of a search in chunks that grow to the size of a step, and charge each.
+
+    Args:
+        keyspace: The keyspace whose meter is charged.
+        elements: All elements that the search may have to examine.
+        wanted_count: The number of matches after which it ends, or 0 if it needs all.
+        weight: The work for one element, as a multiple of that for a lookup.
+    """
+    meter, remaining = keyspace.meter, iter(elements)
+    # Earlier releases always examine a whole chunk.
+    size = wanted_count if wanted_count and not meter.has_older_members else ELEMENTS_PER_STEP
+    while chunk := list(islice(remaining, min(size, ELEMENTS_PER_STEP))):
+        meter.charge_search(_WORK_PER_ELEMENT * weight * len(chunk))
+        yield chunk
+        size = 2 * len(chunk)
 
 
 def build_reply(
@@ -94,14 +145,18 @@ def reserve_sample(keyspace: Keyspace, count: int, element_count: int) -> int:
     return size
 
 
+def reject_excessive_elements(keyspace: Keyspace, count: int) -> None:
+    """Raise `CommandError` if `count` elements are far more than the database holds."""
+    keyspace.reject_excessive_input(_ELEMENT_BYTES * count)
+
+
 def _prepare_steps(keyspace: Keyspace, count: int) -> None:
     """Check that `count` elements are not too many, and protect the values from later writes.
 
-    The check raises `CommandError` if the command would read far more than the database holds.
     Values are copy-on-write: after `start_new_generation`, a write copies a value before it changes
     it.
     """
-    keyspace.reject_excessive_input(_ELEMENT_BYTES * count)
+    reject_excessive_elements(keyspace, count)
     keyspace.start_new_generation()
 
 

@@ -4,6 +4,7 @@ The patterns of BY and GET look up other keys. In `weight_*`, the star is replac
 to give a string key. `user_*->name` gives the field `name` of such a hash.
 """
 
+from operator import itemgetter
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import attrs
@@ -98,41 +99,74 @@ def sort_ro(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
 def _reserve_sort_memory(keyspace: Keyspace, value: _Sortable | None, options: Options) -> int:
     """Reserve the temporary memory for sorting, and return the number of elements and lookups."""
     count = 0 if value is None else len(value)
+    is_range = isinstance(value, List | SortedSet) and not _has_weights(options)
+    if is_range and not keyspace.meter.has_older_members:  # they read the whole collection
+        start, stop = _limit_range(options, count)
+        count = stop - start
     limit = options.get_int("count", -1)
     lookup_count = len(options.get_all("GET")) * (count if limit < 0 else min(count, limit))
     keyspace.meter.reserve_temporary(count * _SORTED_ELEMENT_BYTES + lookup_count * _LOOKUP_BYTES)
     return count + lookup_count
 
 
+def _has_weights(options: Options) -> bool:
+    """Return whether the elements are to be sorted. A BY pattern without a star disables that."""
+    return b"*" in options.get_bytes("BY", b"*")
+
+
+def _limit_range(options: Options, length: int) -> tuple[int, int]:
+    """Return the half-open range that LIMIT selects from `length` elements."""
+    start, count = min(max(0, options.get_int("LIMIT", 0)), length), options.get_int("count", -1)
+    return start, length if count < 0 else min(start + count, length)
+
+
+def _collect_range(value: List | SortedSet, start: int, stop: int) -> Steps[list[bytes]]:
+    """Collect a range of the elements in the collection's own order."""
+    if isinstance(value, List):
+        return collect(value.elements.iter_range(start, stop))
+    return collect(map(itemgetter(1), value.scores.ranked_entries(start, stop)))
+
+
+def _select_unsorted(value: List | SortedSet, options: Options) -> Steps[list[bytes]]:
+    """Return the elements that LIMIT selects in the collection's order, and read only those."""
+    start, stop = _limit_range(options, len(value))
+    if "DESC" not in options:
+        return (yield from _collect_range(value, start, stop))
+    elements = yield from _collect_range(value, len(value) - stop, len(value) - start)
+    elements.reverse()
+    return elements
+
+
+def _select_sorted(keyspace: Keyspace, value: _Sortable, options: Options) -> Steps[list[bytes]]:
+    """Sort all elements, and return those that LIMIT selects."""
+    if isinstance(value, Set):
+        elements = yield from collect(value.members)
+    else:
+        elements = yield from _collect_range(value, 0, len(value))
+    yield  # copying, slicing or freeing a million elements each deserves its own step
+    if _has_weights(options):
+        elements = yield from _sort_by_weight(keyspace, elements, options)
+    else:  # a set has no order; Redis sorts it only for STORE and scripts
+        elements = yield from sort_in_steps(elements)
+        if "DESC" in options:
+            elements.reverse()
+    yield
+    start, stop = _limit_range(options, len(elements))
+    del elements[stop:]
+    del elements[:start]
+    return elements
+
+
 def _sort(
     keyspace: Keyspace, value: _Sortable | None, options: Options
 ) -> Steps[tuple[bytes | None, ...]]:
     """Sort a collection's elements in steps, apply LIMIT and GET, and return the result."""
-    elements: list[bytes] = []
-    match value:
-        case None:
-            pass
-        case List():
-            elements = yield from collect(value.elements)
-        case Set():
-            elements = yield from collect(value.members)
-        case SortedSet():
-            entries = value.scores.ranked_entries(0, len(value))
-            elements = yield from collect(member for _, member in entries)
-    yield  # copying, slicing or freeing a million elements each deserves its own step
-    by_pattern, is_descending = options.get_bytes("BY"), "DESC" in options
-    if by_pattern is None or b"*" in by_pattern:  # a BY pattern without a star disables sorting
-        elements = yield from _sort_by_weight(keyspace, elements, options)
+    if value is None:
+        return ()
+    if isinstance(value, Set) or _has_weights(options):
+        elements = yield from _select_sorted(keyspace, value, options)
     else:
-        if isinstance(value, Set):  # a set has no order; Redis sorts it only for STORE and scripts
-            elements = yield from sort_in_steps(elements)
-        if is_descending:
-            elements.reverse()
-    yield
-    start, count = max(0, options.get_int("LIMIT", 0)), options.get_int("count", -1)
-    if count >= 0:
-        del elements[start + count :]
-    del elements[:start]
+        elements = yield from _select_unsorted(value, options)
     if "GET" not in options:
         result = untrack_gc(tuple(elements))
         yield

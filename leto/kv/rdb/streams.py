@@ -263,7 +263,7 @@ def _write_consumers(group: ConsumerGroup, version: int) -> Iterator[bytes]:
     Older versions cannot represent released entries, so these are assigned to a consumer with an
     empty name.
     """
-    consumers, released_ids = group.consumers, _released_ids(group)
+    consumers, released_ids = dict(group.consumers_by_age()), _released_ids(group)
     needs_placeholder = bool(released_ids) and version < _VERSION_WITH_RELEASED
     if needs_placeholder:
         consumers = {_NO_CONSUMER: Consumer(0), **consumers}

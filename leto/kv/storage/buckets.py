@@ -21,6 +21,7 @@ Invariants:
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, islice, repeat
+from operator import methodcaller
 from typing import Final, Generic, TypeVar
 from zlib import crc32
 
@@ -35,6 +36,8 @@ _DRAWS_MAX: Final = 100  # each draw succeeds with a probability of about 1/4
 _RANDOM_PICK_COST: Final = 4  # one random pick costs as much as iterating over this many keys
 
 Value = TypeVar("Value")
+
+_items_of: Final = methodcaller("items")
 
 
 class BucketedDict(Generic[Value]):
@@ -63,7 +66,7 @@ class BucketedDict(Generic[Value]):
 
     def items(self) -> Iterator[tuple[bytes, Value]]:
         """Iterate over the keys and their values."""
-        return chain.from_iterable([bucket.items() for bucket in self._buckets])
+        return chain.from_iterable(map(_items_of, self._buckets))
 
     def get(self, key: bytes) -> Value | None:
         """Return the value of a key, or None if it is missing."""

@@ -87,6 +87,39 @@ class ChunkedList:
             self._merge_short_chunk(chunk_index)
         return element
 
+    def pop_many(self, indexes: Sequence[int]) -> list[bytes]:
+        """Remove and return the elements at these indexes, which must be in descending order."""
+        last_chunk_index, offset = self._locate(indexes[0])
+        chunk_index, chunk_start = last_chunk_index, indexes[0] - offset
+        popped: list[bytes] = []
+        for index in indexes:
+            while index < chunk_start:
+                chunk_index -= 1
+                chunk_start -= len(self._chunks[chunk_index])
+            popped.append(self._writable_chunk(chunk_index).pop(index - chunk_start))
+        self._count -= len(popped)
+        for visited_index in range(last_chunk_index, chunk_index - 1, -1):
+            if len(self._chunks[visited_index]) * _MERGE_DIVISOR <= CHUNK_LENGTH:
+                self._merge_short_chunk(visited_index)
+        return popped
+
+    def trim(self, count: int, *, left: bool) -> list[bytes]:
+        """Remove `count` elements from the left or right end, and return them in any order."""
+        removed: list[bytes] = []
+        while missing_count := count - len(removed):
+            chunk_index = 0 if left else len(self._chunks) - 1
+            length = len(self._chunks[chunk_index])
+            if length <= missing_count:
+                removed += self._chunks[chunk_index]
+                self._remove_chunk(chunk_index)
+            else:
+                start = 0 if left else length - missing_count
+                chunk = self._writable_chunk(chunk_index)
+                removed += chunk[start : start + missing_count]
+                del chunk[start : start + missing_count]
+        self._count -= count
+        return removed
+
     def replace(self, index: int, element: bytes) -> bytes:
         """Replace the element at this index, and return the old element."""
         chunk_index, offset = self._locate(index)

@@ -1,7 +1,9 @@
 """Accounting for commands: a count of their CPU work, and limits on their memory.
 
 A command *charges* the work that its number of arguments does not explain. Whoever runs many
-commands yields to other clients when enough work has accumulated.
+commands yields to other clients when enough work has accumulated. Charges also limit scripts and
+log entries, so a command charges only for the elements that it examines, and a *search*, which may
+end early, charges as it goes.
 
 A command also *reserves* memory that is much larger than its arguments, before it allocates that
 memory or changes anything. Limits are set only where a refusal cannot make nodes diverge: for
@@ -53,6 +55,9 @@ class ResourceMeter:
 
     Attributes:
         work_done: The units of work so far.
+        search_work_done: The part of `work_done` that searches have charged.
+        has_older_members: True on the leader's fork while a member may run release 0.7 or earlier.
+            A command for which such a member needs more work must then charge that work.
         is_pause_due: True if so much work was done since `reset_work_since_pause` that the caller
             must yield.
         temporary_bytes_left: The limit for replies and temporary values, or None if there are no
@@ -65,6 +70,8 @@ class ResourceMeter:
 
     def __init__(self) -> None:
         self.work_done = 0
+        self.search_work_done = 0
+        self.has_older_members = False
         self.is_pause_due = False
         self._step_end_work = WORK_PER_STEP
         self.temporary_bytes_left: int | None = None
@@ -91,6 +98,14 @@ class ResourceMeter:
         self.work_done += work
         if self.work_done >= self._step_end_work:
             self.is_pause_due = True
+
+    def charge_search(self, work: int) -> None:
+        """Charge for the part that a search has just examined.
+
+        Unlike other charges in the steps of a command, this counts against the limit of a script.
+        """
+        self.search_work_done += work
+        self.charge(work)
 
     def count_work_towards_pause(self, work: int) -> None:
         """Bring the next pause forward by `work` units, without adding them to `work_done`.

@@ -18,10 +18,11 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import read_integer
+from leto.kv.commands.stepwise import run_search
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.keyspace import Keyspace
-from leto.kv.storage.meter import BYTES_PER_WORK_UNIT
+from leto.kv.storage.meter import BYTES_PER_WORK_UNIT, ResourceMeter
 from leto.kv.storage.paged_string import (
     String,
     overwrite_range,
@@ -35,7 +36,7 @@ from leto.steps import Incremental, Steps, run_steps
 command = CommandGroup("bitmap")
 
 _WINDOW_BYTES: Final = 256 * 1024  # about 1 ms
-_WINDOW_BYTES_MIN: Final = 1024  # for BITOP with many keys
+_WINDOW_BYTES_MIN: Final = 1024  # for BITOP with many keys, and the first of BITPOS
 _WORK_PER_FIELD: Final = 100
 
 
@@ -175,13 +176,22 @@ def bitpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | In
     start, stop = _parse_bit_range(range_args, len(value))
     # A string counts as padded with zeros, unless the client has given an explicit end.
     default = -1 if bit or len(range_args) > 1 or start == stop else stop
-    steps = _find_bit(value, (start, stop), bit, default)
-    return _run_now_or_incrementally(keyspace, steps, (stop - start) // 8)
+    return run_search(keyspace, _find_bit(keyspace.meter, value, (start, stop), bit, default))
 
 
-def _find_bit(value: String, bit_range: _Range, bit: int, default: int) -> Steps[Reply]:
-    """Return the offset of the first bit in the range that equals `bit`, or else `default`."""
-    for start, stop in _windows(bit_range):
+def _find_bit(
+    meter: ResourceMeter, value: String, bit_range: _Range, bit: int, default: int
+) -> Steps[Reply]:
+    """Return the offset of the first bit in the range that equals `bit`, or else `default`.
+
+    The windows grow, so that an early match is cheap. Earlier releases start with a whole one.
+    """
+    window_bytes = _WINDOW_BYTES if meter.has_older_members else _WINDOW_BYTES_MIN
+    stop, range_end = bit_range
+    while stop < range_end:
+        start, stop = stop, min(stop + 8 * window_bytes, range_end)
+        window_bytes = min(2 * window_bytes, _WINDOW_BYTES)
+        meter.charge_search((stop - start) // 8 // BYTES_PER_WORK_UNIT)
         matching_bits = _extract_bits(value, (start, stop))
         if not bit:
             matching_bits ^= (1 << stop - start) - 1

@@ -1,10 +1,10 @@
 """The list type, a sequence of strings with fast access at both ends, and its commands.
 
-LTRIM and LREM remove many elements by building a new list of the remaining ones. The old list is
-then freed incrementally, like any discarded value.
+LTRIM and LREM change a list in place. Only if LTRIM keeps fewer elements than it removes does it
+build a new list. The old one is then freed incrementally, like any discarded value.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import compress, islice, repeat
 from operator import eq
 from typing import ClassVar, Final, Self
@@ -17,20 +17,33 @@ from leto.kv.commands.options import (
     read_multi_pop,
     read_options,
 )
-from leto.kv.commands.stepwise import build_reply, charge_elements, run_stepwise
+from leto.kv.commands.stepwise import build_reply, charge_elements, run_search
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.chunked_list import ChunkedList
 from leto.kv.storage.collection import Collection
 from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.meter import ResourceMeter
 from leto.resp import INTEGER_MIN, NULL_ARRAY, OK, Reply, Request, Simple
-from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, collect, iter_chunks, run_or_defer
+from leto.steps import (
+    ELEMENTS_AT_ONCE,
+    Incremental,
+    Steps,
+    collect,
+    iter_chunks,
+    release,
+    run_or_defer,
+    run_steps,
+    start_steps,
+)
 
 command = CommandGroup("list")
 
 _OVERHEAD_BYTES: Final = 50  # per element: a bytes object and its slot in a chunk
 # A search only compares elements, so its steps can be larger.
-_SCANNED_PER_STEP: Final = 20 * ELEMENTS_AT_ONCE
+_COMPARISONS_PER_LOOKUP: Final = 20
+_SCANNED_PER_STEP: Final = _COMPARISONS_PER_LOOKUP * ELEMENTS_AT_ONCE
+_WORK_PER_REMOVAL: Final = 4
 _POPPED_BYTES: Final = 16  # per popped element: its references in a list and in the reply
 
 
@@ -63,6 +76,14 @@ class List(Collection):
         self.size_bytes -= len(element) + _OVERHEAD_BYTES
         return element
 
+    def remove_many(self, indexes: Sequence[int]) -> None:
+        """Remove the elements at these indexes, which must be in descending order."""
+        self.size_bytes -= _size_bytes_of(self.elements.pop_many(indexes))
+
+    def trim(self, count: int, *, left: bool) -> None:
+        """Remove `count` elements from the left or right end."""
+        self.size_bytes -= _size_bytes_of(self.elements.trim(count, left=left))
+
     def replace(self, index: int, element: bytes) -> None:
         """Replace the element at `index`."""
         self.size_bytes += len(element) - len(self.elements.replace(index, element))
@@ -81,7 +102,7 @@ class List(Collection):
     def load(self, strings: Sequence[bytes]) -> None:
         """Append the strings as elements."""
         self.elements.extend(strings)
-        self.size_bytes += sum(map(len, strings)) + len(strings) * _OVERHEAD_BYTES
+        self.size_bytes += _size_bytes_of(strings)
 
     @classmethod
     def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:
@@ -91,6 +112,10 @@ class List(Collection):
     def shrink(self, count: int) -> None:
         """Free about `count` elements of a deleted list, so that a long one is freed in batches."""
         self.elements.shrink(count)
+
+
+def _size_bytes_of(elements: Sequence[bytes]) -> int:
+    return sum(map(len, elements)) + len(elements) * _OVERHEAD_BYTES
 
 
 # Pushing and popping.
@@ -330,51 +355,59 @@ def _normalize_range(first: int, last: int, length: int) -> tuple[int, int]:
     return (start, min(stop, length)) if start < stop and start < length else (0, 0)
 
 
-_POPPED_MAX: Final = 1_000  # LTRIM pops up to this many (0.2 ms), and otherwise rebuilds the list
+# Up to this many elements, LTRIM changes each end separately. Old command levels count the changes.
+_POPPED_MAX: Final = 1_000
 
 
 @command("LTRIM key start stop", "write; delete; 1.0.0", "Keep only a range of elements")
 def ltrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
-    """Keep only the given range of the list.
-
-    A few surplus elements are popped from the ends. If there are many, the kept range is copied to
-    a new list instead.
-    """
+    """Keep only the given range, at the cost of the kept or the removed elements, if fewer."""
     key, first, last = arguments[1], read_integer(arguments[2]), read_integer(arguments[3])
     list_ = keyspace.get_collection(key, List)
     if list_ is None:
         return OK
     start, stop = _normalize_range(first, last, len(list_))
     tail_count = len(list_) - stop
-    if start + tail_count > _POPPED_MAX:
-        return run_or_defer(
-            _replace_elements(
-                keyspace, key, iter_chunks(list_.elements.iter_range(start, stop)), OK
-            ),
-            stop - start,
-        )
-    if start + tail_count:
+    removed_count, kept_count = start + tail_count, stop - start
+    if removed_count > _POPPED_MAX:
+        count = min(removed_count, kept_count)
+        keyspace.meter.count_work_towards_pause(count)
+        if removed_count < kept_count:
+            return run_or_defer(_trim_ends(keyspace, key, start, tail_count), count)
+        kept = list_.elements.iter_range(start, stop)
+        return run_or_defer(_replace_elements(keyspace, key, kept), count)
+    if removed_count:
         pop_elements(keyspace, key, start, left=True)
         pop_elements(keyspace, key, tail_count, left=False)
     return OK
 
 
-def _replace_elements(
-    keyspace: Keyspace, key: bytes, chunks: Iterable[list[bytes]], reply: Reply
-) -> Steps[Reply]:
-    """Replace the list at `key` with the elements of `chunks`, one per step; return `reply`."""
+def _trim_ends(keyspace: Keyspace, key: bytes, head_count: int, tail_count: int) -> Steps[Reply]:
+    """Remove elements from both ends of the list at `key` in steps, as one change."""
+    list_ = keyspace.get_for_update(key, List)
+    for left, count in ((True, head_count), (False, tail_count)):
+        for done_count in range(0, count, ELEMENTS_AT_ONCE):
+            list_.trim(min(count - done_count, ELEMENTS_AT_ONCE), left=left)
+            yield
+    keyspace.save_collection(key, list_)
+    return OK
+
+
+def _replace_elements(keyspace: Keyspace, key: bytes, elements: Iterator[bytes]) -> Steps[Reply]:
+    """Replace the list at `key` with a new one of these elements, in steps."""
     new_list = keyspace.new_collection(List)
-    for elements in chunks:
-        new_list.load(elements)
+    for chunk in iter_chunks(elements):
+        new_list.load(chunk)
         yield
     keyspace.save_collection(key, new_list)
-    return reply
+    return OK
 
 
 # Access by value.
 
 
 def _find_indices(
+    meter: ResourceMeter | None,
     list_: List,
     element: bytes,
     count: int,
@@ -385,22 +418,25 @@ def _find_indices(
     """Return the indices of the first `count` occurrences of `element`, in search order.
 
     The search starts at the tail if `backwards` is set, and examines at most `compared_max`
-    elements. It yields between batches in a long list.
+    elements. It yields between batches in a long list, and charges them to `meter`, if given.
     """
     elements = reversed(list_.elements) if backwards else iter(list_.elements)
     indices = range(len(list_) - 1, -1, -1) if backwards else range(len(list_))
     if compared_max is not None:
         indices = indices[:compared_max]
-    # These iterators take a third of the time of a Python loop, which matters for long lists.
-    if len(indices) <= _SCANNED_PER_STEP:
-        return list(islice(compress(indices, map(eq, elements, repeat(element))), count))
     matches: list[int] = []
     for start in range(0, len(indices), _SCANNED_PER_STEP):
+        if start:
+            yield
         batch = indices[start : start + _SCANNED_PER_STEP]
+        # These iterators take a third of the time of a Python loop, which matters for long lists.
         matches += islice(compress(batch, map(eq, elements, repeat(element))), count - len(matches))
-        if len(matches) == count:
+        is_done = len(matches) == count
+        compared_count = abs(matches[-1] - batch[0]) + 1 if is_done else len(batch)
+        if meter is not None:  # in whole lookups, since LPOS was never charged for the remainder
+            meter.charge_search(compared_count - compared_count % _COMPARISONS_PER_LOOKUP)
+        if is_done:
             break
-        yield
     return matches
 
 
@@ -416,10 +452,9 @@ def linsert(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     existing = keyspace.get_collection(key, List)
     if existing is None:
         return 0
-    keyspace.charge_work(len(existing))
 
     def find_and_insert() -> "Steps[Reply]":
-        indices = yield from _find_indices(existing, pivot, 1)
+        indices = yield from _find_indices(keyspace.meter, existing, pivot, 1)
         if not indices:
             return -1
         list_ = keyspace.get_for_update(key, List)
@@ -427,7 +462,7 @@ def linsert(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
         keyspace.save_collection(key, list_)
         return len(list_)
 
-    return run_or_defer(find_and_insert(), len(existing))
+    return run_search(keyspace, find_and_insert())
 
 
 @command("LREM key count element", "write; delete; 1.0.0", "Remove elements by their value")
@@ -437,8 +472,8 @@ def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     existing = keyspace.get_collection(key, List)
     if existing is None:
         return 0
-    keyspace.charge_work(len(existing))
-    return run_or_defer(_remove_matches(keyspace, key, existing, element, count), len(existing))
+    steps = _remove_matches(keyspace, key, existing, element, count)
+    return run_steps(steps) if len(existing) <= ELEMENTS_AT_ONCE else start_steps(steps)
 
 
 def _remove_matches(
@@ -449,23 +484,27 @@ def _remove_matches(
     As in LREM, a negative `count` starts at the tail, and 0 removes all.
     """
     removed_max = min(abs(count), len(existing)) or len(existing)
-    indices = yield from _find_indices(existing, element, removed_max, backwards=count < 0)
-    if not indices:
+    meter: ResourceMeter | None = keyspace.meter
+    if keyspace.meter.has_older_members and removed_max > 1:  # they rebuild the whole list
+        keyspace.meter.charge_search(len(existing))
+        meter = None
+    indices = yield from _find_indices(meter, existing, element, removed_max, backwards=count < 0)
+    removed_count = len(indices)
+    if not removed_count:
         return 0
-    if len(indices) > 1:
-        kept_chunks = _chunks_without_indices(existing, indices)
-        return (yield from _replace_elements(keyspace, key, kept_chunks, len(indices)))
     list_ = keyspace.get_for_update(key, List)
-    list_.remove(indices[0])
+    if removed_count == 1:  # the most common case, for which this is faster
+        list_.remove(indices[0])
+    else:
+        keyspace.meter.count_work_towards_pause(_WORK_PER_REMOVAL * removed_count)
+        if count >= 0:
+            indices.reverse()
+        for chunk in iter_chunks(release(indices)):
+            list_.remove_many(chunk)
+            if indices:
+                yield
     keyspace.save_collection(key, list_)
-    return 1
-
-
-def _chunks_without_indices(list_: List, indices: list[int]) -> Iterator[list[bytes]]:
-    """Yield the list's elements in chunks, omitting those at `indices`."""
-    removed = dict.fromkeys(indices)
-    for indexed_chunk in iter_chunks(enumerate(list_.elements)):
-        yield [element for index, element in indexed_chunk if index not in removed]
+    return removed_count
 
 
 def _read_rank(text: bytes) -> int:
@@ -486,9 +525,7 @@ def _read_rank(text: bytes) -> int:
 def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     """Return the index of a matching element, or with COUNT an array of indices.
 
-    RANK n starts at the nth match, from the tail if negative. COUNT 0 means all matches. The last
-    argument of `run_stepwise` decides whether the search runs in steps; it is scaled down because a
-    comparison is cheaper than most work on an element.
+    RANK n starts at the nth match, from the tail if negative. COUNT 0 means all matches.
     """
     options = read_options(
         arguments,
@@ -504,6 +541,7 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     skipped = min(abs(rank) - 1, len(list_))
     count = min(options.get_int("COUNT", 0 if "COUNT" in options else 1), len(list_)) or len(list_)
     search_steps = _find_indices(
+        keyspace.meter,
         list_,
         arguments[2],
         skipped + count,
@@ -517,7 +555,4 @@ def lpos(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
             return tuple(matches)
         return matches[0] if matches else None
 
-    comparison_count = min(len(list_), compared_max or len(list_))
-    return run_stepwise(
-        keyspace, find_in_steps(), comparison_count * ELEMENTS_AT_ONCE // _SCANNED_PER_STEP
-    )
+    return run_search(keyspace, find_in_steps())

@@ -9,8 +9,10 @@ from leto.kv.commands.options import count_parser, read_integer_in_range, read_o
 from leto.kv.commands.stepwise import (
     build_reply,
     build_reply_from_parts,
+    examine_in_chunks,
     reserve_elements,
     reserve_sample,
+    run_search,
     run_stepwise,
 )
 from leto.kv.commands.table import CommandGroup, always
@@ -313,10 +315,15 @@ def _intersection(sets: Sequence[Members]) -> Iterator[list[bytes]]:
     """Yield the members that are in every set, in chunks."""
     smallest, *others = sorted(sets, key=len)
     for members in iter_small_chunks(smallest):
-        for other in others:
-            index = _index_for_lookups(other, len(members))
-            members = [member for member in members if member in index]  # noqa: PLW2901 - narrows the chunk
-        yield members
+        yield _members_in_all(members, others)
+
+
+def _members_in_all(members: list[bytes], sets: Sequence[Members]) -> list[bytes]:
+    """Return those of `members` that are in every one of the sets."""
+    for other in sets:
+        index = _index_for_lookups(other, len(members))
+        members = [member for member in members if member in index]
+    return members
 
 
 def _union(sets: Sequence[Members]) -> Iterator[list[bytes]]:
@@ -371,6 +378,13 @@ def _get_sets_in_steps(keyspace: Keyspace, keys: Request) -> Steps[tuple[list[Me
     return sets, count
 
 
+def _count_examined(combine: _Combine, sets: Sequence[Members], member_count: int) -> int:
+    """Return how many of the sets' `member_count` members an operation reads or looks up."""
+    if combine is _intersection:
+        return len(sets) * min(map(len, sets))
+    return min(len(sets) * len(sets[0]), member_count) if combine is _difference else member_count
+
+
 def _reserve_temporary_memory(combine: _Combine, keyspace: Keyspace, count: int) -> None:
     """Reserve the temporary memory of a set operation on `count` members. Only a union has any."""
     if combine is _union:
@@ -406,7 +420,9 @@ def reply_with_combined(
         return Incremental(_combine_many_sets(keyspace.view(), arguments[1:], combine))
     sets, count = _get_sets(keyspace, arguments[1:])
     _reserve_temporary_memory(combine, keyspace, count)
-    return build_reply_from_parts(keyspace, combine(sets), count, _reply_builder_for(count))
+    make_reply = _reply_builder_for(count)  # logged requests rely on the order for this count
+    examined_count = _count_examined(combine, sets, count)
+    return build_reply_from_parts(keyspace, combine(sets), examined_count, make_reply)
 
 
 @command(
@@ -455,7 +471,7 @@ def store_combined(
     if len(keys) > ELEMENTS_AT_ONCE:
         return Incremental(look_up_and_store())
     sets, count = _get_sets(keyspace, tuple(keys))
-    return run_stepwise(keyspace, store(sets), count)
+    return run_stepwise(keyspace, store(sets), _count_examined(combine, sets, count))
 
 
 @command(
@@ -472,13 +488,18 @@ def sintercard(
         return errors.TOO_MANY_KEYS
     options = read_options(arguments, LIMIT=count_parser(0, errors.NEGATIVE_LIMIT))
     limit = options.get_int("LIMIT", 0)
-    sets, member_count = _get_sets(keyspace, arguments[2 : 2 + key_count])
+    sets, _ = _get_sets(keyspace, arguments[2 : 2 + key_count])
+    smallest, *others = sorted(sets, key=len)
+    # Earlier releases compute the whole intersection.
+    wanted_count = 0 if keyspace.meter.has_older_members else limit
 
     def count_common() -> "Steps[Reply]":
         common_count = 0
-        for members in _intersection(sets):
-            common_count += len(members)
+        for members in examine_in_chunks(keyspace, smallest, wanted_count, len(sets)):
+            common_count += len(_members_in_all(members, others))
+            if 0 < wanted_count <= common_count:
+                break
             yield
         return min(common_count, limit or common_count)
 
-    return run_stepwise(keyspace, count_common(), member_count)
+    return run_search(keyspace, count_common())

@@ -14,7 +14,13 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import option_arg_counts, read_integer, read_integer_in_range
-from leto.kv.commands.stepwise import reserve_elements, run_stepwise
+from leto.kv.commands.stepwise import (
+    examine_in_chunks,
+    reject_excessive_elements,
+    reserve_elements,
+    run_search,
+    run_stepwise,
+)
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.buckets import BucketedDict
@@ -169,6 +175,10 @@ class _Operation:
             return self.entry_count
         return len((self.inputs_by_size() if combine is _intersect else self.inputs)[0].value)
 
+    def count_examined(self, combine: "_Combine") -> int:
+        """Return how many members `combine` reads or looks up."""
+        return min(len(self.inputs) * self.result_count_max(combine), self.entry_count)
+
     def inputs_by_size(self) -> list[_Input]:
         """Return the inputs from smallest to largest.
 
@@ -221,15 +231,10 @@ def _aggregate_scores(operation: _Operation, score: float, other: float | None) 
 
 
 def _intersect(operation: _Operation) -> Iterator[list[Entry]]:
-    """Yield the entries of the intersection in chunks, stopping once the limit is reached."""
+    """Yield the entries of the intersection in chunks."""
     smallest, *others = operation.inputs_by_size()
-    count = 0
     for entries in iter_small_chunks(smallest.entries()):
-        common = _intersect_entries(operation, smallest, others, entries)
-        yield common
-        count += len(common)
-        if operation.limit and count >= operation.limit:
-            break
+        yield _intersect_entries(operation, smallest, others, entries)
 
 
 def _intersect_entries(
@@ -301,7 +306,7 @@ def reply_with_combined(
     operation = _read_operation(keyspace, arguments)
     reserve_elements(keyspace, operation.result_count_max(combine), _SORTED_ENTRY_BYTES)
     chunks = iter_result_chunks(sort_chunks(combine(operation)))
-    count, with_scores = operation.entry_count, operation.with_scores
+    count, with_scores = operation.count_examined(combine), operation.with_scores
     return members_reply_from_parts(keyspace, chunks, count, with_scores=with_scores)
 
 
@@ -314,15 +319,20 @@ def zintercard(
     keyspace: Keyspace, arguments: Request, _stamp_ms: int
 ) -> Reply | Incremental[Reply]:
     operation = _read_operation(keyspace, arguments)
+    reject_excessive_elements(keyspace, operation.count_examined(_intersect))
+    smallest, *others = operation.inputs_by_size()
+    limit, input_count = operation.limit, len(operation.inputs)
 
-    def count_common() -> Steps[Reply]:
+    def count_common() -> "Steps[Reply]":
         common_count = 0
-        for entries in _intersect(operation):
-            common_count += len(entries)
+        for entries in examine_in_chunks(keyspace, smallest.entries(), limit, input_count):
+            common_count += len(_intersect_entries(operation, smallest, others, entries))
+            if 0 < limit <= common_count:
+                return limit
             yield
-        return min(common_count, operation.limit or common_count)
+        return common_count
 
-    return run_stepwise(keyspace, count_common(), operation.entry_count)
+    return run_search(keyspace, count_common())
 
 
 @command(
@@ -360,4 +370,4 @@ def store_combined(
             keyspace, sum([len(source.value) for source in smaller_inputs]), _SUM_BYTES
         )
     steps = store_sorted_set(keyspace, arguments[1], combine(operation))
-    return run_stepwise(keyspace, steps, operation.entry_count)
+    return run_stepwise(keyspace, steps, operation.count_examined(combine))

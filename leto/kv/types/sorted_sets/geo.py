@@ -17,7 +17,7 @@ import attrs
 from leto.kv import errors
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.options import option_arg_counts, read_at_least, read_integer_in_range
-from leto.kv.commands.stepwise import reserve_elements, run_stepwise
+from leto.kv.commands.stepwise import examine_in_chunks, reserve_elements, run_search, run_stepwise
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.indexed_scores import Entry
@@ -44,7 +44,15 @@ from leto.kv.types.sorted_sets.geohash import (
 from leto.kv.types.sorted_sets.polygons import Polygon
 from leto.levels import REDIS_8_LEVEL, REDIS_GEO_ORDER_LEVEL
 from leto.resp import NULL_ARRAY, Double, Reply, Request, parse_double, parse_integer
-from leto.steps import Incremental, Steps, collect, iter_small_chunks, release, sort_in_steps
+from leto.steps import (
+    ELEMENTS_PER_STEP,
+    Incremental,
+    Steps,
+    collect,
+    iter_small_chunks,
+    release,
+    sort_in_steps,
+)
 
 command = CommandGroup("geo")
 
@@ -267,14 +275,14 @@ class _Search:
         ]
         return chain.from_iterable(entries), count
 
-    def find_matches(self, candidates: Iterator[Entry]) -> Steps[list[_GeoMatch]]:
+    def find_matches(self, candidate_chunks: Iterator[list[Entry]]) -> Steps[list[_GeoMatch]]:
         """Return the candidates inside the shape, sorted and limited as the options require.
 
         COUNT without ANY implies ascending distance. With ANY, the search stops as soon as it has
         enough matches.
         """
         matches: list[_GeoMatch] = []
-        for entries in iter_small_chunks(candidates):
+        for entries in candidate_chunks:
             matches += self._filter_by_shape(entries)
             yield
             if self.accepts_any and len(matches) >= self.count:
@@ -432,10 +440,15 @@ def _search(
     search.read(option_args, option_arg_counts(arguments[0]))
     search.validate(arguments[0])
     candidates, candidate_count = search.candidates()
-    reserve_elements(keyspace, candidate_count, _MATCH_BYTES * (1 + len(search.with_options)))
+    if search.accepts_any:
+        chunks = examine_in_chunks(keyspace, candidates, search.count)
+        match_count_max = min(candidate_count, search.count + ELEMENTS_PER_STEP)
+    else:
+        chunks, match_count_max = iter_small_chunks(candidates), candidate_count
+    reserve_elements(keyspace, match_count_max, _MATCH_BYTES * (1 + len(search.with_options)))
 
     def search_in_steps() -> Steps[Reply]:
-        matches = yield from search.find_matches(candidates)
+        matches = yield from search.find_matches(chunks)
         if search.destination is None:
             return tuple((yield from collect(map(search.to_reply, release(matches)))))
         entries = map(search.to_entry, release(matches))
@@ -443,4 +456,6 @@ def _search(
             yield from store_sorted_set(keyspace, search.destination, iter_small_chunks(entries))
         )
 
+    if search.accepts_any:
+        return run_search(keyspace, search_in_steps())
     return run_stepwise(keyspace, search_in_steps(), candidate_count)

@@ -74,7 +74,7 @@ def xclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply:
     stream = keyspace.get_for_update(key, Stream)
     if not claim.is_just_id:  # an id may be repeated, and its entry is copied each time
         keyspace.meter.reserve_temporary(sum([len(stream.entries.get(id_) or b"") for id_ in ids]))
-    group = stream.groups[group_name]
+    group = stream.writable_group(group_name)
     group.last_id = max(group.last_id, claim.last_id)
     stream.touch_consumer(group, consumer, stamp_ms)
     claimed = []
@@ -157,7 +157,7 @@ class _Claim:
             count = delivery.delivery_count if self.is_just_id else delivery.next_delivery_count
         stream_id = delivery.stream_id
         stream.deliver(group, Delivery(stream_id, time_ms, count, self.consumer))
-        group.consumers[self.consumer].active_ms = self.stamp_ms
+        group.writable_consumer(self.consumer).active_ms = self.stamp_ms
         record = stream.entries.get(stream_id)
         assert record is not None, "deleted entries are not claimed"
         return format_id(record) if self.is_just_id else entry_reply(record)
@@ -188,8 +188,9 @@ def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply |
     reserve_entries_reply(keyspace, stream, min(count, pending_count))
 
     def claim_in_steps() -> "Steps[Reply]":
-        stream.touch_consumer(stream.groups[group_name], consumer, stamp_ms)
-        reply = yield from _claim_from(stream, stream.groups[group_name], claim, first_id, count)
+        group = stream.writable_group(group_name)
+        stream.touch_consumer(group, consumer, stamp_ms)
+        reply = yield from _claim_from(stream, group, claim, first_id, count)
         keyspace.save_collection(key, stream)
         return reply
 
@@ -241,7 +242,7 @@ def xnack(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incr
     release = _Release(mode.upper(), stamp_ms)
     release.read(arguments[4:])
     stream = keyspace.get_for_update(key, Stream)
-    group = stream.groups[group_name]
+    group = stream.writable_group(group_name)
 
     def release_all() -> "Steps[Reply]":
         released_count = 0

@@ -8,6 +8,7 @@ XCFGSET changes both limits.
 """
 
 import struct
+from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Final
 
@@ -40,7 +41,7 @@ class Producers:
     duplicate_count: int = 0  # retries that were detected
     # Maps producer, then idempotent id, to stream id. Producers are ordered by their latest entry,
     # and ids by insertion, both oldest first.
-    ids_by_producer: dict[bytes, dict[bytes, StreamId]] = attrs.field(factory=dict)
+    ids_by_producer: OrderedDict[bytes, dict[bytes, StreamId]] = attrs.field(factory=OrderedDict)
     size_bytes: int = 0
 
     def find(self, producer: bytes, idempotent_id: bytes, stamp_ms: int) -> StreamId | None:
@@ -97,9 +98,7 @@ class Producers:
 
     def copy(self) -> "Producers":
         """Return an independent copy."""
-        entries = {
-            producer: producer_ids.copy() for producer, producer_ids in self.ids_by_producer.items()
-        }
+        entries = OrderedDict([(name, ids.copy()) for name, ids in self.ids_by_producer.items()])
         return attrs.evolve(self, ids_by_producer=entries)
 
     # Snapshot format.

@@ -78,8 +78,9 @@ def _delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
     if policy == ACKED and _is_referenced(stream, stream_id):
         return _STILL_REFERENCED
     if policy == DELREF:  # remove the references even if the entry is already deleted
-        for group in stream.groups.values():
-            stream.acknowledge(group, stream_id)
+        for group_name, group in stream.groups.items():
+            if group.pending.get(stream_id) is not None:
+                stream.acknowledge(stream.writable_group(group_name), stream_id)
     return _DELETED if stream.remove(stream_id) else _NOT_FOUND
 
 
@@ -106,7 +107,7 @@ def xackdel(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | I
     group_name = arguments[2]
 
     def acknowledge_and_delete(stream: Stream, stream_id: StreamId, policy: bytes) -> int:
-        if not stream.acknowledge(stream.groups[group_name], stream_id):
+        if not stream.acknowledge(stream.writable_group(group_name), stream_id):
             return _NOT_FOUND
         # An entry that was already deleted also counts as deleted.
         return abs(_delete(stream, stream_id, policy))

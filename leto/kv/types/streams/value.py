@@ -7,6 +7,9 @@ Entries and pending entries are stored as records (`records`). A *dump* serializ
 This module defines the value, its counters and its snapshot format. `commands` and
 `consumer_groups` implement the commands.
 
+Copies of a stream share its groups, and copies of a group its consumers. Making a copy starts a new
+*generation* on both sides, and a group or consumer of an older one is copied before it is changed.
+
 An entry's record holds its fields and values. A pending entry's record holds its latest `Delivery`.
 """
 
@@ -16,6 +19,7 @@ from typing import ClassVar, Final, NamedTuple, Self
 
 import attrs
 
+from leto.kv.storage.buckets import BucketedDict
 from leto.kv.storage.collection import ELEMENT_OVERHEAD_BYTES, Collection
 from leto.kv.types.streams.producers import Producers
 from leto.kv.types.streams.records import FIRST_ID, ID_BYTES, Records, StreamId
@@ -83,6 +87,8 @@ class Consumer:
     active_ms: int = UNKNOWN  # the time when it last received an entry
     # The ids of its pending entries; only `Stream` changes them.
     pending: Records = attrs.field(factory=Records)
+    number: int = 0  # its place in the order in which the group's consumers were created
+    generation: int = 0  # that of the group which may change it
 
 
 @attrs.define
@@ -93,31 +99,61 @@ class ConsumerGroup:
     entries_read: int = UNKNOWN  # the number of entries ever added with ids up to `last_id`
     # Encoded `Delivery` records; only `Stream` changes them.
     pending: Records = attrs.field(factory=Records)
-    consumers: dict[bytes, Consumer] = attrs.field(factory=dict)  # only `Stream` changes this
+    # Only `Stream` adds and removes consumers. To change one, use `writable_consumer`.
+    consumers: BucketedDict[Consumer] = attrs.field(factory=BucketedDict)
+    created_count: int = 0  # the number of consumers ever created
+    generation: int = 0  # that of the stream which may change it
+    consumer_generation: int = 0
 
     @property
     def size_bytes(self) -> int:
         """The estimated memory use of the pending entries and the consumers."""
-        consumer_bytes = sum([_name_overhead_bytes(name) for name in self.consumers])
-        consumer_pending_bytes = sum(
-            [consumer.pending.size_bytes for consumer in self.consumers.values()]
+        return self.pending.size_bytes + sum(
+            [
+                _name_overhead_bytes(name) + consumer.pending.size_bytes
+                for name, consumer in self.consumers.items()
+            ]
         )
-        return self.pending.size_bytes + consumer_bytes + consumer_pending_bytes
 
     @property
     def released_count(self) -> int:
         """The number of pending entries that no consumer owns."""
         return len(self.pending) - sum(
-            [len(consumer.pending) for consumer in self.consumers.values()]
+            [len(consumer.pending) for _, consumer in self.consumers.items()]
         )
 
-    def copy(self) -> "ConsumerGroup":
-        """Return an independent copy."""
-        consumers = {
-            name: attrs.evolve(consumer, pending=consumer.pending.copy())
-            for name, consumer in self.consumers.items()
-        }
-        return attrs.evolve(self, pending=self.pending.copy(), consumers=consumers)
+    def consumers_by_age(self) -> list[tuple[bytes, Consumer]]:
+        """Return the names and consumers, oldest first. Dumps and digests rely on this order."""
+        return sorted(self.consumers.items(), key=_number_of_consumer)
+
+    def writable_consumer(self, name: bytes) -> Consumer:
+        """Return an existing consumer, after copying it if another group may share it."""
+        consumer, generation = self.consumers.get(name), self.consumer_generation
+        assert consumer is not None, "the consumer exists"
+        if consumer.generation != generation:
+            pending = consumer.pending.copy()
+            consumer = Consumer(
+                consumer.seen_ms, consumer.active_ms, pending, consumer.number, generation
+            )
+            self.consumers.set(name, consumer)
+        return consumer
+
+    def copy(self, generation: int) -> "ConsumerGroup":
+        """Return a copy-on-write copy for a stream of this generation."""
+        self.consumer_generation += 1
+        return ConsumerGroup(
+            self.last_id,
+            self.entries_read,
+            self.pending.copy(),
+            self.consumers.copy(),
+            self.created_count,
+            generation,
+            self.consumer_generation,
+        )
+
+
+def _number_of_consumer(item: tuple[bytes, Consumer]) -> int:
+    return item[1].number
 
 
 class Stream(Collection):
@@ -130,6 +166,7 @@ class Stream(Collection):
         "_has_state",
         "added_count",
         "entries",
+        "group_generation",
         "groups",
         "last_id",
         "max_deleted_id",
@@ -145,7 +182,9 @@ class Stream(Collection):
     def __init__(self) -> None:
         super().__init__()
         self.entries = Records()  # read-only outside this class
-        self.groups: dict[bytes, ConsumerGroup] = {}  # read-only outside this class
+        # Read-only outside this class. To change a group, use `writable_group`.
+        self.groups: dict[bytes, ConsumerGroup] = {}
+        self.group_generation = 0
         # None means default settings and no remembered idempotent ids.
         self.producers: Producers | None = None
         self.last_id = FIRST_ID  # the highest id ever added, unless XSETID has changed it
@@ -252,8 +291,19 @@ class Stream(Collection):
 
     def add_group(self, group_name: bytes, group: ConsumerGroup) -> None:
         """Add a consumer group, which must have no consumers yet."""
+        group.generation = self.group_generation
         self.groups[group_name] = group
         self.size_bytes += _name_overhead_bytes(group_name)
+
+    def writable_group(self, group_name: bytes) -> ConsumerGroup:
+        """Return an existing group, after copying it if another stream may share it.
+
+        The methods that change a group must get it from here.
+        """
+        group = self.groups[group_name]
+        if group.generation != self.group_generation:
+            group = self.groups[group_name] = group.copy(self.group_generation)
+        return group
 
     def remove_group(self, group_name: bytes) -> bool:
         """Remove a group with its consumers and pending entries; return whether it existed."""
@@ -265,21 +315,23 @@ class Stream(Collection):
 
     def touch_consumer(self, group: ConsumerGroup, consumer_name: bytes, stamp_ms: int) -> Consumer:
         """Return the named consumer, creating it if necessary, and update its seen time."""
-        consumer = group.consumers.get(consumer_name)
-        if consumer is None:
-            consumer = group.consumers[consumer_name] = Consumer(stamp_ms)
+        if consumer_name not in group.consumers:
+            group.created_count += 1
+            number, generation = group.created_count, group.consumer_generation
+            group.consumers.set(consumer_name, Consumer(0, number=number, generation=generation))
             self.size_bytes += _name_overhead_bytes(consumer_name)
+        consumer = group.writable_consumer(consumer_name)
         consumer.seen_ms = stamp_ms
         return consumer
 
     def remove_consumer(self, group: ConsumerGroup, consumer_name: bytes) -> Steps[None]:
         """Remove a consumer and its pending entries in steps."""
-        pending = group.consumers[consumer_name].pending.copy()
+        pending = group.writable_consumer(consumer_name).pending.copy()
         for stream_ids in iter_small_chunks(pending):
             for stream_id in stream_ids:
                 self.acknowledge(group, stream_id)
             yield
-        del group.consumers[consumer_name]
+        group.consumers.pop(consumer_name)
         self.size_bytes -= _name_overhead_bytes(consumer_name)
 
     def deliver(self, group: ConsumerGroup, delivery: Delivery) -> None:
@@ -289,7 +341,7 @@ class Stream(Collection):
         group.pending.put(delivery.encode())
         self.size_bytes += group.pending.size_bytes - old_size_bytes
         if not delivery.is_released:
-            pending = group.consumers[delivery.consumer].pending
+            pending = group.writable_consumer(delivery.consumer).pending
             old_size_bytes = pending.size_bytes
             pending.put(delivery.stream_id)
             self.size_bytes += pending.size_bytes - old_size_bytes
@@ -299,6 +351,7 @@ class Stream(Collection):
 
         Return whether the entry was pending.
         """
+        assert group.generation == self.group_generation, "no other stream shares the group"
         old_size_bytes = group.pending.size_bytes
         record = group.pending.remove(stream_id)
         if record is None:
@@ -306,7 +359,7 @@ class Stream(Collection):
         self.size_bytes += group.pending.size_bytes - old_size_bytes
         delivery = Delivery.decode(record)
         if not delivery.is_released:
-            pending = group.consumers[delivery.consumer].pending
+            pending = group.writable_consumer(delivery.consumer).pending
             old_size_bytes = pending.size_bytes
             pending.remove(stream_id)
             self.size_bytes += pending.size_bytes - old_size_bytes
@@ -318,7 +371,8 @@ class Stream(Collection):
         """Return an independent copy of the entries and groups."""
         copy = type(self)()
         copy.entries = self.entries.copy()
-        copy.groups = {name: group.copy() for name, group in self.groups.items()}
+        self.group_generation += 1
+        copy.groups, copy.group_generation = self.groups.copy(), self.group_generation
         copy.producers = None if self.producers is None else self.producers.copy()
         copy.last_id, copy.max_deleted_id = self.last_id, self.max_deleted_id
         copy.added_count, copy.size_bytes = self.added_count, self.size_bytes
@@ -346,7 +400,7 @@ class Stream(Collection):
             yield from self.producers.dump()
         for name, group in self.groups.items():
             yield encode_group_part(name, group.last_id, group.entries_read)
-            for consumer_name, consumer in group.consumers.items():
+            for consumer_name, consumer in group.consumers_by_age():
                 yield encode_consumer_part(consumer_name, consumer.seen_ms, consumer.active_ms)
             yield from map(encode_delivery_part, group.pending)
 
@@ -445,7 +499,7 @@ class Stream(Collection):
     @property
     def _last_group(self) -> ConsumerGroup:
         """Return the newest group. Consumers and deliveries loaded from a dump belong to it."""
-        return next(reversed(self.groups.values()))
+        return self.writable_group(next(reversed(self.groups)))
 
     def shrink(self, count: int) -> None:
         """Free up to `count` entries of a deleted stream, to spread the cost over time."""
