@@ -11,7 +11,7 @@ from leto.kv.commands.times import MILLIS, SECONDS, UNIX_MILLIS, UNIX_SECONDS, T
 from leto.kv.errors import CommandError
 from leto.kv.generic.glob import PATTERN_BYTES_MAX, filter_and_charge, filter_by_glob
 from leto.kv.storage.collection import Value
-from leto.kv.storage.keyspace import Keyspace
+from leto.kv.storage.keyspace import Keyspace, choose_key
 from leto.kv.storage.paged_string import (
     STRING_TYPES,
 )
@@ -189,8 +189,19 @@ def _count_visible_keys(keyspace: Keyspace) -> Steps[Reply]:
 
 
 @command("RANDOMKEY", "readonly; 1.0.0", "Return a random key").with_prng
-def randomkey(keyspace: Keyspace, _arguments: Request, prng: Prng) -> Reply:
-    return keyspace.random_key(prng)
+def randomkey(keyspace: Keyspace, _arguments: Request, prng: Prng) -> Reply | Incremental[Reply]:
+    key = keyspace.sample_key(prng)
+    if key is not None:
+        return key
+    if keyspace.unswept_count <= ELEMENTS_AT_ONCE:
+        return choose_key(list(keyspace), prng)
+    return Incremental(_choose_key_in_steps(keyspace.view(), prng))
+
+
+def _choose_key_in_steps(keyspace: Keyspace, prng: Prng) -> Steps[Reply]:
+    """Choose one of a few keys that lie among many expired ones."""
+    _, all_keys = yield from keyspace.scan_in_steps(0, keyspace.key_count + 1)
+    return choose_key(all_keys, prng)
 
 
 @command(
@@ -206,7 +217,7 @@ def keys(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     if len(arguments[1]) > PATTERN_BYTES_MAX:
         return errors.PATTERN_TOO_LONG
     keyspace.charge_work(10 * keyspace.key_count)
-    if keyspace.key_count <= ELEMENTS_AT_ONCE:
+    if keyspace.key_count + keyspace.unswept_count <= ELEMENTS_AT_ONCE:
         return filter_and_charge(keyspace.meter, arguments[1], list(keyspace))
     return Incremental(_match_keys_in_steps(keyspace.view(), arguments[1]))
 
@@ -216,7 +227,7 @@ def _match_keys_in_steps(keyspace: Keyspace, pattern: bytes) -> Steps[Reply]:
     matches: list[bytes] = []
     cursor = -1
     while cursor:
-        cursor, batch = keyspace.scan(max(cursor, 0), ELEMENTS_PER_STEP)
+        cursor, batch = yield from keyspace.scan_in_steps(max(cursor, 0), ELEMENTS_PER_STEP)
         matches += filter_by_glob(pattern, batch)
         yield
     return tuple(matches)

@@ -47,15 +47,14 @@ def holdexpiry(
 ) -> Reply | Incremental[Reply]:
     """Pause the expiry of keys for the given duration. A duration of 0 ends the pause.
 
-    Keys that have already expired are deleted first, in steps that let other clients be served.
+    It takes steps to delete the keys that have already expired, and to expire those that are due.
     """
     duration_ms = read_integer(arguments[1])
     if not 0 <= duration_ms <= EXPIRY_PAUSE_MS_MAX:
         return errors.NOT_AN_INTEGER
 
     def pause_in_steps() -> Steps[Reply]:
-        yield from databases.sweep_all_expired()
-        databases.pause_expiry(stamp_ms + duration_ms if duration_ms else 0)
+        yield from databases.pause_expiry(stamp_ms + duration_ms if duration_ms else 0)
         return OK
 
     return Incremental(pause_in_steps())

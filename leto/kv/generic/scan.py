@@ -18,6 +18,7 @@ from leto.kv.storage.collection import Scannable
 from leto.kv.storage.keyspace import Keyspace
 from leto.levels import ORDERED_SCANS_LEVEL
 from leto.resp import Reply, Request
+from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps
 
 command = CommandGroup("generic")
 
@@ -37,10 +38,23 @@ _CURSOR_LIMIT: Final = 2**64
     "Iterate over the keys",
     differs="See [SCAN](#scan). COUNT is limited to 10,000.",
 )
-def scan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
+def scan(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incremental[Reply]:
     cursor = required(_read_cursor(arguments[1]), errors.INVALID_CURSOR)
     options = _read_scan_options(arguments)
-    cursor, keys = keyspace.scan(cursor, options.get_int("COUNT", _DEFAULT_COUNT))
+    count = options.get_int("COUNT", _DEFAULT_COUNT)
+    if keyspace.unswept_count > ELEMENTS_AT_ONCE:
+        return Incremental(_scan_in_steps(keyspace.view(), options, cursor, count))
+    return _scan_reply(keyspace, options, *keyspace.scan(cursor, count))
+
+
+def _scan_in_steps(keyspace: Keyspace, options: Options, cursor: int, count: int) -> Steps[Reply]:
+    """Execute SCAN on a view, in which it may have to pass many expired keys."""
+    cursor, keys = yield from keyspace.scan_in_steps(cursor, count)
+    return _scan_reply(keyspace, options, cursor, keys)
+
+
+def _scan_reply(keyspace: Keyspace, options: Options, cursor: int, keys: list[bytes]) -> Reply:
+    """Build the reply of SCAN from the next cursor, and the keys that match its options."""
     keyspace.charge_work(_WORK_PER_ELEMENT * len(keys))
     matches = filter_and_charge(keyspace.meter, options.get_bytes("MATCH", b"*"), keys)
     type_filter = options.get_bytes("TYPE")

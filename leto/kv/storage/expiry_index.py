@@ -3,6 +3,8 @@
 The index stores no values and has no clock. `Keyspace` keeps it up to date, and passes the time.
 """
 
+from collections.abc import Iterator
+from operator import itemgetter
 from typing import TypeAlias
 
 from leto.kv.storage.cow_sorted_list import CowSortedList
@@ -36,10 +38,13 @@ class ExpiryIndex:
             return self.unswept_count
         return self.keys.bisect_left((unix_ms + 1, b""))
 
-    def keys_expiring_by(self, unix_ms: int) -> list[bytes]:
-        """Return the visible keys that will expire by this time, earliest first."""
+    def keys_expiring_by(self, unix_ms: int) -> Iterator[bytes]:
+        """Iterate over the visible keys that will expire by this time, earliest first.
+
+        The index must not change meanwhile.
+        """
         expiries = self.keys.islice(self.unswept_count, self.count_expired_keys(unix_ms))
-        return [key for _, key in expiries]
+        return map(itemgetter(1), expiries)
 
     def first_with_expired_elements(self, unix_ms: int) -> bytes | None:
         """Return the key of the collection whose elements expired first, or None if none have."""

@@ -24,7 +24,7 @@ from leto.kv.generic.glob import (
     filter_by_glob,
 )
 from leto.kv.storage.meter import ResourceMeter
-from leto.resp import RESP2, RESP3, ErrorReply, Push, Reply, Request, encode_reply
+from leto.resp import RESP3, ErrorReply, Push, Reply, Request, encode_reply
 from leto.server.clients.client_memory import STATE_MEMORY_EXCEEDED, StateKind
 from leto.server.clients.connection_state import ClientState, SubscriptionKind
 from leto.server.clients.connections import ClientConnection, CommandHandler
@@ -330,7 +330,10 @@ def _push_to_subscribers(
     """Push a message to each subscriber in its protocol version, and return their number."""
     if not subscribers:
         return 0
-    encoded = {protocol: encode_reply(Push(message), protocol) for protocol in (RESP2, RESP3)}
+    encoded: dict[int, bytes] = {}  # by protocol version
     for connection in subscribers:
-        connection.push(encoded[connection.protocol])
+        protocol = connection.protocol
+        if protocol not in encoded:
+            encoded[protocol] = encode_reply(Push(message), protocol)
+        connection.push(encoded[protocol])
     return len(subscribers)

@@ -35,7 +35,7 @@ def test_clients_hear_what_has_happened_to_keys(commands, events):
     machine, heard = KeyValueMachine(), []
     machine.attach(
         attrs.evolve(
-            NO_NODE_HOOKS, publish=lambda channel, message, _: heard.append((channel, message))
+            NO_NODE_HOOKS, publish=lambda channel, message, _: heard.append((channel, message)) or 0
         )
     )
     told = machine.configure_keyspace_events(parse_event_classes("AE"))

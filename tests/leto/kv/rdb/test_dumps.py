@@ -33,6 +33,7 @@ from leto.kv.rdb.packed import (
 from leto.kv.storage.databases import LIBRARIES_DB, Databases
 from leto.kv.types.streams.value import Delivery
 from leto.levels import COMMAND_LEVEL
+from leto.steps import run_steps
 
 LIBRARY = b"#!lua name=lib\nredis.register_function('one', function() return 1 end)"
 IN_2100_MS = 4_102_444_800_000
@@ -92,7 +93,7 @@ def dump_of(databases, piece_bytes=10_000):
 
 def test_a_negative_expiry_time_is_written_as_one_that_has_passed():
     databases = Databases()
-    databases.pause_expiry(10_000)
+    run_steps(databases.pause_expiry(10_000))
     databases[0].put(b"key", b"value")
     databases[0].expire_at(b"key", -1)  # in an RDB file, this time would mean "never"
 

@@ -13,6 +13,7 @@ from leto.kv.storage.keyspace import (
 )
 from leto.kv.storage.undo import UndoLog
 from leto.kv.types.lists import List
+from leto.steps import run_steps
 
 
 @pytest.fixture
@@ -165,7 +166,7 @@ class AgainstAPlainModel(RuleBasedStateMachine):
 
     @rule(until_ms=st.integers(min_value=0, max_value=80))
     def pause_expiry(self, until_ms):
-        self.keyspace.pause_expiry(until_ms)
+        run_steps(self.keyspace.pause_expiry(until_ms))
         self.expiry_paused_until_ms = until_ms
         self.expire()
 
@@ -253,5 +254,5 @@ def test_a_random_key_of_many_is_found_without_looking_at_all():
         keyspace.put(b"%d" % number, b"v")
     keyspace.key_filter = lambda key: seen.append(key) is None
 
-    assert keyspace.random_key(keyspace.next_prng()) in seen
+    assert keyspace.sample_key(keyspace.next_prng()) in seen
     assert len(seen) < keyspace.key_count // 2

@@ -23,11 +23,11 @@ def test_a_small_value_takes_little_memory(command, element_count, prefix, bytes
     keys = [b"%d" % number for number in range(20)]
     for key in keys:  # the keyspace's own tables are not measured
         machine.apply((b"SET", key, b""), 0)
-        machine.apply((b"DEL", key), 0)
 
     tracemalloc.start()
     for key in keys:
-        machine.apply((command, key, *elements(element_count, *prefix)), 0)
+        machine.apply((command, b"new", *elements(element_count, *prefix)), 0)
+        machine.keyspace(0).put(key, machine.keyspace(0).pop(b"new"))
     used_bytes, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
 
