@@ -104,7 +104,8 @@ class MemoryGuard:
         self._data_bytes_max = machine.data_bytes + headroom.growth_bytes
         self._temporary_bytes_max = headroom.temporary_bytes
         self._temporary_bytes_left = headroom.temporary_bytes  # less the replies that are kept
-        self._work_left = _ENTRY_WORK_MAX
+        self._entry_work = 0
+        self._others_work = 0  # the part that precedes the current request
         self._old_data_bytes = self._old_work = 0  # of the fork, when the current trial began
 
     def reset_reply_budget(self) -> None:
@@ -114,13 +115,23 @@ class MemoryGuard:
         """
         self._temporary_bytes_left = self._temporary_bytes_max
 
+    def begin_request(self) -> None:
+        """Count further work as that of a new request. A transaction is one request."""
+        self._others_work = self._entry_work
+
     def count_work(self, work: int) -> None:
         """Count work that the fork has done outside of a trial."""
-        self._work_left -= work
+        self._entry_work += work
 
-    def check_work(self) -> ErrorReply | None:
-        """Return an error if the trials of this entry have already taken too long, or else None."""
-        return ENTRY_TOO_SLOW if self._work_left < 0 else None
+    @property
+    def is_entry_too_slow(self) -> bool:
+        """True if the requests of this entry have used up its budget, so no trial may begin."""
+        return self._entry_work > _ENTRY_WORK_MAX
+
+    @property
+    def is_request_too_slow(self) -> bool:
+        """True if the current request would have used up that budget even if it were alone."""
+        return self._entry_work - self._others_work > _ENTRY_WORK_MAX
 
     def surely_fits(self, fork: KeyValueState, request: Request) -> bool:
         """Return whether the sizes of a request's keys show that it fits, without a trial.
@@ -186,6 +197,6 @@ class MemoryGuard:
             meter.temporary_bytes_left = self._temporary_bytes_left
             call_or_error_reply(meter.reserve_for_reply, reply)
             self._temporary_bytes_left = meter.temporary_bytes_left
-        self._work_left -= meter.work_done - self._old_work
+        self._entry_work += meter.work_done - self._old_work
         meter.temporary_bytes_left = None
         return meter.refusal

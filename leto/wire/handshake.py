@@ -30,7 +30,7 @@ from leto.wire.values import (
 )
 
 WIRE_MAJOR: Final = 1
-WIRE_MINOR: Final = 5
+WIRE_MINOR: Final = 6
 
 NO_NODE: Final = NodeId(0)
 
