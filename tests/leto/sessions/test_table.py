@@ -153,3 +153,39 @@ def test_a_node_that_has_loaded_a_snapshot_evicts_the_same_sessions():
         assert list(write_sessions(table.freeze(), with_owners=True)) == list(
             write_sessions(copy.freeze(), with_owners=True)
         )
+
+
+def change_at_random(table, rng, stamp_ms):
+    """Make one change, and return its result."""
+    table.advance_time(stamp_ms)
+    session_id, user = rng.randrange(1, table.freeze().registered + 2), rng.choice([None, b"a"])
+    match rng.randrange(4):
+        case 0:
+            return table.register(owner=user, is_fair=True)
+        case 1:
+            return table.close(session_id, user=user)
+        case _:
+            return table.perform(session_id, rng.randrange(1, 4), 1, lambda: b"done", user=user)
+
+
+def contents(table):
+    sessions = table.freeze().sessions
+    return [(each.session_id, each.active_ms, dict(each.results)) for each in sessions]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_a_fork_behaves_like_its_parent_and_does_not_change_it(seed):
+    plain, fork = (SessionTable(ttl_ms=TTL_MS, sessions_max=4) for _ in range(2))
+    ancestors = []
+
+    for step in range(120):
+        if step in {40, 60, 80}:
+            ancestors.append((fork, contents(fork)))
+            fork = fork.fork()
+        results = [
+            change_at_random(each, Random(f"{seed} {step}"), 4 * step) for each in (plain, fork)
+        ]
+
+        assert results[0] == results[1]
+        assert contents(plain) == contents(fork)
+    assert all(old == contents(table) for table, old in ancestors)

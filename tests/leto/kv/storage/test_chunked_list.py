@@ -7,7 +7,11 @@ from leto.kv.storage.chunked_list import ChunkedList
 
 ELEMENTS = st.lists(st.binary(max_size=2), max_size=9)
 CHANGES = st.lists(
-    st.tuples(st.sampled_from(["insert", "pop", "replace", "extend"]), st.floats(0, 1), ELEMENTS),
+    st.tuples(
+        st.sampled_from(["insert", "pop", "pop_many", "trim", "replace", "extend"]),
+        st.floats(0, 1),
+        ELEMENTS,
+    ),
     max_size=60,
 )
 
@@ -27,6 +31,14 @@ def change(runs, model, changes):
             for element in elements:
                 runs.insert(index, element)
                 model.insert(index, element)
+        elif name == "trim":
+            left = len(elements) % 2 == 0
+            removed = slice(index) if left else slice(len(model) - index, None)
+            assert sorted(model[removed]) == sorted(runs.trim(index, left=left))
+            del model[removed]
+        elif name == "pop_many" and index < len(model):
+            indexes = range(index, -1, -1 - len(elements) % 3)[: 1 + len(elements)]
+            assert [model.pop(each) for each in indexes] == runs.pop_many(indexes)
         elif index < len(model):
             index -= len(model) * (len(elements) % 2)  # from the end
             if name == "pop":

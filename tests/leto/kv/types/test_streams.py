@@ -8,7 +8,7 @@ from leto.control_commands import LEVEL, control_command
 from leto.kv import KeyValueMachine
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.types.streams.commands import xadd, xdel, xrange, xtrim
-from leto.kv.types.streams.value import Stream
+from leto.kv.types.streams.value import ConsumerGroup, Stream
 from leto.kv.types.streams.xread import resolve_last_ids
 from leto.levels import COMMAND_LEVEL
 
@@ -136,3 +136,54 @@ def test_a_group_that_has_read_all_lags_behind_nothing_though_an_entry_was_delet
     (group,) = machine.read((b"XINFO", b"GROUPS", b"s"), 1)
 
     assert 0 == dict(group.pairs)[b"lag"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "XREADGROUP GROUP g c1 STREAMS k >",
+        "XREADGROUP GROUP g c1 STREAMS k 0",
+        "XREADGROUP GROUP g new CLAIM 0 STREAMS k >",
+        "XACK k g 1",
+        "XACKDEL k g IDS 1 1",
+        "XDELEX k DELREF IDS 1 1",
+        "XNACK k g FAIL IDS 1 1",
+        "XCLAIM k g c2 0 1",
+        "XAUTOCLAIM k g c2 0 0",
+        "XGROUP SETID k g 0",
+        "XGROUP CREATECONSUMER k g new",
+        "XGROUP DELCONSUMER k g c1",
+    ],
+)
+def test_no_copy_of_a_stream_sees_a_change_to_a_group_that_they_share(command):
+    def run(machine, text, stamp_ms=5):
+        return machine.apply(tuple(text.encode().split()), stamp_ms)
+
+    machine = KeyValueMachine()
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1)
+    for text in ["XADD k 1 f v", "XADD k 2 f v", "XGROUP CREATE k g 0"]:
+        run(machine, text)
+    for text in ["XREADGROUP GROUP g c1 COUNT 1 STREAMS k >", "XGROUP CREATECONSUMER k g c2"]:
+        run(machine, text)
+    old_dump = run(machine, "DUMP k")
+
+    run(machine.fork(), command, 7)
+    assert old_dump == run(machine, "DUMP k")
+    run(machine, "COPY k copy")
+    run(machine, command, 7)
+
+    assert old_dump == run(machine, "DUMP copy")
+    assert old_dump != run(machine, "DUMP k")
+
+
+def test_a_restored_group_keeps_the_order_in_which_many_consumers_were_created():
+    stream, group = Stream(), ConsumerGroup(bytes(16))
+    stream.add_group(b"g", group)
+    names = [b"%d" % number for number in range(300)]  # several buckets
+    for name in names:
+        stream.touch_consumer(group, name, 1)
+
+    restored = Stream()
+    restored.load(list(stream.dump()))
+
+    assert names == [name for name, _ in restored.groups[b"g"].consumers_by_age()]

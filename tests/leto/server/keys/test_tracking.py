@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto.resp import Push, encode_request
+from leto.resp import OK, Push, encode_request
 from leto.steps import ELEMENTS_AT_ONCE
 
 
@@ -158,3 +158,60 @@ def test_the_id_of_another_nodes_client_is_unknown(world):
     assert 0 == client.execute(f"CLIENT KILL ID {foreign_id}")
     assert b"" == client.execute(f"CLIENT LIST ID {foreign_id}")
     assert foreign_id < 2**53
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("option", ["", " NOLOOP"])
+def test_invalidations_that_take_steps_precede_the_next_read_of_their_batch(world, option):
+    machine = world.founded()
+    reader, writer = world.client(machine), world.client(machine)
+    keys = " ".join(map(str, range(2 * ELEMENTS_AT_ONCE)))
+    last_key = 2 * ELEMENTS_AT_ONCE - 1
+    for client in (reader, writer):
+        client.send("HELLO 3", f"CLIENT TRACKING ON{option}", f"EXISTS {keys}")
+        world.run(10)
+        client.received()
+
+    writer.send(f"MSET {keys.replace(' ', ' old ')} old", f"GET {last_key}", "SET other 1")
+    world.run(10)
+    own_messages = writer.received()
+    reader.send(f"SET {last_key} new")
+    world.run(10)
+
+    assert {told((key,)) for key in keys.encode().split()} <= set(reader.received())
+    assert (b"old", OK) == tuple(own_messages[-2:])
+    assert bool(option) == (not any(isinstance(message, Push) for message in own_messages))
+    assert [told((b"%d" % last_key,))] == writer.received()
+
+
+@pytest.mark.extended
+def test_all_of_many_keys_that_expire_together_are_reported_before_a_later_write(world):
+    machine = world.founded()
+    client, cache, subscriber = (world.client(machine) for _ in range(3))
+    keys = [b"%d" % number for number in range(2 * ELEMENTS_AT_ONCE)]
+    client.execute(b"MSETEX %d %b v PX 100" % (len(keys), b" v ".join(keys)))
+    client.execute("CONFIG SET notify-keyspace-events Ex$")
+    cache.send("HELLO 3", "CLIENT TRACKING ON BCAST")
+    subscriber.execute("PSUBSCRIBE __keyevent@*")
+    cache.received()
+
+    world.step_until(lambda: machine.log.applier.is_mid_entry)
+    blocked = world.client(machine)
+    blocked.send("SELECT 3", "BLPOP queue 0")
+    client.execute("SET later 1")
+
+    expected = [*sorted(keys), b"later"]
+    assert expected == [message[-1] for message in subscriber.received()]
+    assert expected == [key for push in cache.received() for key in push.members[1]]
+
+
+def test_a_prefix_stays_followed_when_another_client_stops_following_it(world):
+    machine = world.founded()
+    stays, leaves = world.client(machine), world.client(machine)
+    stays.send("HELLO 3", "CLIENT TRACKING ON BCAST PREFIX ab", "CLIENT TRACKING ON BCAST PREFIX c")
+    leaves.send("CLIENT TRACKING ON BCAST PREFIX ab PREFIX de", "CLIENT TRACKING OFF")
+    stays.received()
+
+    leaves.send("MSET a 1 ab 1 abc 1 c 1 de 1")
+
+    assert [told((b"ab", b"abc")), told((b"c",))] == stays.received()
