@@ -48,7 +48,7 @@ class Execution:
                 install_fakes(),
                 seeded_random(self._kernel.seed),
                 report_unraisable_errors(),
-                closing(self._kernel.stalls.tracer),
+                closing(self._kernel.stalls),
                 closing(NativeWatch(self._kernel)) as native,
                 lend_django_connections(test) as main,
             ):

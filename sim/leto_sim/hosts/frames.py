@@ -5,8 +5,9 @@ import os
 import site
 import sys
 import sysconfig
-from types import FrameType
-from typing import Final
+from collections.abc import Callable, Iterable
+from types import CodeType, FrameType
+from typing import Final, NamedTuple
 
 _INTERNAL_PACKAGES: Final = sys.stdlib_module_names | {"leto_sim"}
 _PATHS: Final = sysconfig.get_paths()
@@ -15,6 +16,7 @@ _LIBRARY_PATHS: Final = tuple(  # a virtual environment may be inside the user's
     | {site.getusersitepackages()}
 )
 _SITE_DIRECTORIES: Final = {"dist-packages", "site-packages"}
+_FRAMES_MAX: Final = 3
 
 
 def module_of(frame: FrameType) -> str:
@@ -64,12 +66,43 @@ def line_of(frame: FrameType) -> int:
     return earlier[-1] if earlier else frame.f_code.co_firstlineno
 
 
+class SourceLine(NamedTuple):
+    """A line of some code, which keeps no frame alive."""
+
+    code: CodeType
+    number: int
+
+    @classmethod
+    def of(cls, frame: FrameType) -> "SourceLine":
+        return cls(frame.f_code, line_of(frame))
+
+    @property
+    def location(self) -> str:
+        return f"{os.path.basename(self.code.co_filename)}:{self.number}"  # noqa: PTH119 - faster
+
+    def __str__(self) -> str:
+        text = linecache.getline(self.code.co_filename, self.number).strip()
+        return f"{self.location} in {self.code.co_name}{': ' * bool(text)}{text}"
+
+
 def describe_location(frame: FrameType) -> str:
     """Return the file and line of a frame, such as `store.py:12`."""
-    return f"{os.path.basename(frame.f_code.co_filename)}:{line_of(frame)}"  # noqa: PTH119 - faster
+    return SourceLine.of(frame).location
 
 
 def describe_line(frame: FrameType) -> str:
     """Return the location, the function and the source text of a frame's current line."""
-    text = linecache.getline(frame.f_code.co_filename, line_of(frame)).strip()
-    return f"{describe_location(frame)} in {frame.f_code.co_name}{': ' * bool(text)}{text}"
+    return str(SourceLine.of(frame))
+
+
+def describe_stack(stack: Iterable[FrameType], is_users: Callable[[FrameType], bool]) -> list[str]:
+    """Describe the innermost frames of a stack, preferably outside the standard library."""
+    frames = [frame for frame in stack if package_of(frame) not in {"leto_sim", "threading"}]
+    own = [frame for frame in frames if not is_internal(frame)]
+    shown = (own or frames)[:_FRAMES_MAX]
+    if not any(map(is_users, shown)):  # they are deep inside a library
+        shown += list(filter(is_users, own))[:1]
+    lines = list(map(describe_line, shown))
+    if own and is_internal(frames[0]):
+        lines.append(f"(inside the standard library, at {describe_location(frames[0])})")
+    return lines

@@ -11,6 +11,7 @@ from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import Entry, HostJournal
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.raft import RaftChecks
+from leto_sim.hosts.stalls import Stalls
 from leto_sim.hosts.storm import Storms
 from leto_sim.reports.text import pluralize
 
@@ -61,10 +62,7 @@ def describe_cautions(kernel: Kernel) -> Iterator[str]:
 def describe_causes(entries: Sequence[Entry], kernel: Kernel) -> Iterator[str]:
     """Yield the lines before which threads have stalled, and the damage of recent power losses."""
     yield from describe_cautions(kernel)
-    lines = list(kernel.stalls.source_lines.values())
-    if len(lines) > _CAUSES_MAX:
-        yield f"stalled     ({len(lines) - _CAUSES_MAX} other lines)"
-    yield from (f"stalled     {line}" for line in lines[-_CAUSES_MAX:])
+    yield from _describe_stalls(kernel.stalls)
     losses = [(entry, loss) for entry in entries for loss in entry.losses]
     if len(losses) > _CAUSES_MAX:
         yield f"lost        ({len(losses) - _CAUSES_MAX} earlier losses)"
@@ -74,6 +72,17 @@ def describe_causes(entries: Sequence[Entry], kernel: Kernel) -> Iterator[str]:
         yield f"            {loss.remedy}"
 
 
+def _describe_stalls(stalls: Stalls) -> Iterator[str]:
+    sites = list(stalls.source_lines)
+    if len(sites) > _CAUSES_MAX:
+        yield f"stalled     ({len(sites) - _CAUSES_MAX} other lines)"
+    for site in sites[-_CAUSES_MAX:]:
+        yield f"stalled     {stalls.source_lines[site]}"
+        yield from (f"            called from {line}" for line in stalls.callers.get(site, ()))
+        if site in stalls.conflicts:
+            yield f"meanwhile   {stalls.conflicts[site]}"
+
+
 @attrs.define(kw_only=True)
 class Totals:
     """What has really happened in the runs of a test.
@@ -81,6 +90,7 @@ class Totals:
     Attributes:
         crash_points: The number of crashes before each call.
         stalls: The number of stalls before each line.
+        holds: At how many of the `hold_candidates` further runs have held a thread.
         shared_packages: The warning about each package with shared state.
         unsimulated: The libraries with I/O in C that programs have used.
         notices_by_topic: See `Kernel.notices`.
@@ -93,6 +103,8 @@ class Totals:
     faults: Counter[str] = attrs.Factory(Counter)
     crash_points: Counter[str] = attrs.Factory(Counter)
     stalls: Counter[str] = attrs.Factory(Counter)
+    holds: int = 0
+    hold_candidates: int = 0
     runs_with_tracer: int = 0
     missed_deadlines: int = 0
     errors: Counter[str] = attrs.Factory(Counter)
@@ -210,6 +222,8 @@ class Totals:
             "faults": _list_counts(self.faults) or "none injected at random",
             "crashes": f"{self.crash_points.total():,} between two system calls{call_sites}",
             "stalls": "; ".join(stalls),
+            "holds": self.holds
+            and f"at {self.holds:,} of {pluralize(self.hold_candidates, 'point')}",
             "errors": self.errors and f"{_list_counts(self.errors)}, logged or left unhandled",
             "restarts": self.restarts and _list_counts(self.restarts, "after "),
             "private": ", ".join(sorted(self.private_packages)),

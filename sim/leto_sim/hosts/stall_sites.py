@@ -9,6 +9,7 @@ line of the program that has led to it.
 
 import dis
 import sys
+from collections.abc import Callable, Collection
 from functools import lru_cache
 from hashlib import blake2b
 from types import CodeType, FrameType
@@ -18,7 +19,7 @@ import attrs
 
 from leto_sim.hosts.frames import is_installed, module_of, package_of
 from leto_sim.hosts.points import Point
-from leto_sim.hosts.threads import PointKind, current_thread
+from leto_sim.hosts.threads import PointKind, SimulatedThread, current_thread
 from leto_sim.hosts.tracing import LineTracer, Selected, find_updates
 
 ADAPTERS: Final = "leto_adapters"
@@ -59,7 +60,7 @@ _WRITING_INSTRUCTIONS: Final = frozenset(
     for target in ("ATTR", "DEREF", "GLOBAL", "SLICE", "SUBSCR")
 )
 # Those of the standard library's containers, queues, events and files.
-_WRITING_METHODS: Final = frozenset(
+WRITING_METHODS: Final = frozenset(
     {
         *("add", "append", "appendleft", "clear", "close", "discard", "extend", "insert", "pop"),
         *(
@@ -109,6 +110,9 @@ class Sites:
         installed_line_share: The same for installed packages; None to skip all their points.
         share_within_lines: The share of the points within lines.
         includes_adapters: Whether Leto's adapters have sites.
+        held: In a run with a hold, its site. Installed packages then have only that line, and the
+            first of each function, so that they run faster.
+        on_any_line: If set, it is called before every line of a program, after any stall there.
     """
 
     seed: int
@@ -117,12 +121,17 @@ class Sites:
     installed_line_share: float | None
     share_within_lines: float
     includes_adapters: bool
-    _installed_modules: dict[str, bool] = attrs.Factory(dict)
-    _line_counts: dict[tuple[object, ...], int] = attrs.Factory(dict)
+    held: str | None = None
+    on_any_line: Callable[[SimulatedThread, FrameType], None] | None = None
+    _installed_modules: dict[str, bool] = attrs.field(factory=dict, init=False)
+    _line_counts: dict[tuple[object, ...], int] = attrs.field(factory=dict, init=False)
+    _chosen_lines: dict[int, Collection[int]] = attrs.field(factory=dict, init=False)  # by code ID
 
     def new_tracer(self) -> LineTracer:
         """Return a tracer that reports the chosen lines as points."""
-        return LineTracer(self._select_lines, self._reach_line, _reach_update)
+        if self.on_any_line is None:
+            return LineTracer(self._select_lines, self._reach_line, _reach_update)
+        return LineTracer(self._select_all_lines, self._reach_any_line, _reach_update)
 
     def draw(self, key: str) -> float:
         """Return a number from 0 to 1 that depends only on the seed and `key`."""
@@ -134,7 +143,7 @@ class Sites:
 
     def find(self, point: Point) -> Site | None:
         """Return the site to which a point belongs, or None if no thread stalls there."""
-        frame = self._program_frame(point) if point.name else point.frame
+        frame = self.find_frame(point) if point.name else point.frame
         if frame is None:
             return None
         site = Site(f"{module_of(frame)}:{frame.f_lineno}", frame, self._is_installed(frame))
@@ -161,9 +170,7 @@ class Sites:
         code, module, package = frame.f_code, frame.f_globals.get("__name__"), package_of(frame)
         if module in _DATA_MODULES and self.share_within_lines == 1:
             # These modules rely on where CPython switches threads, which is not at each line.
-            lines = (line for _, line in dis.findlinestarts(code) if line)
-            start = next((n for n in lines if n != code.co_firstlineno), code.co_firstlineno)
-            return Selected([start], find_updates(code))
+            return Selected([_first_line(code)], find_updates(code))
         if self._is_excluded(package) or package in sys.stdlib_module_names:
             return None
         share = self.installed_line_share if self._is_installed(frame) else self.line_share
@@ -171,12 +178,31 @@ class Sites:
             return None
         if code.co_filename.startswith("<"):
             return Selected()
+        if self.held is not None and self._is_installed(frame):
+            return _select_for_hold(frame, self.held, has_updates=self.on_any_line is not None)
         chosen = {
             line
-            for line in {line for _, _, line in code.co_lines() if line}
+            for line in _lines_of(code)
             if self.is_allowed(site := f"{module}:{line}") and self.draw(site) < share
         }
         return Selected(chosen, find_updates(code) if self.share_within_lines else ())
+
+    def _select_all_lines(self, frame: FrameType) -> Selected | None:
+        """Select every line for `on_any_line`, but keep the points as they are without it."""
+        code, package = frame.f_code, package_of(frame)
+        chosen = self._select_lines(frame) if self.line_share else None
+        if self._is_excluded(package) or package in sys.stdlib_module_names:
+            return chosen
+        lines, offsets = chosen or Selected()
+        self._chosen_lines[id(code)] = lines
+        return Selected(() if code.co_filename.startswith("<") else _lines_of(code), offsets)
+
+    def _reach_any_line(self, frame: FrameType) -> None:
+        chosen = self._chosen_lines.get(id(frame.f_code))  # None in the standard library
+        if chosen is None or frame.f_lineno in chosen:
+            self._reach_line(frame)
+        if chosen is not None and self.on_any_line and (thread := current_thread()):
+            self.on_any_line(thread, frame)
 
     def _reach_line(self, frame: FrameType) -> None:
         if (thread := current_thread()) is None or thread.import_depth:
@@ -187,10 +213,17 @@ class Sites:
             return
         line = thread.process.pid, thread.number, module, frame.f_lineno
         count = self._line_counts[line] = self._line_counts.get(line, 0) + 1
-        if count <= _HOT_COUNT or count % _HOT_SAMPLE_INTERVAL == self.seed % _HOT_SAMPLE_INTERVAL:
+        if (
+            count <= _HOT_COUNT
+            or self._is_held(frame)
+            or count % _HOT_SAMPLE_INTERVAL == self.seed % _HOT_SAMPLE_INTERVAL
+        ):
             thread.process.reach(PointKind.CODE, "", frame)
 
-    def _program_frame(self, point: Point) -> FrameType | None:
+    def _is_held(self, frame: FrameType) -> bool:
+        return bool(self.held) and self.held == f"{module_of(frame)}:{frame.f_lineno}"
+
+    def find_frame(self, point: Point) -> FrameType | None:
         """Return the frame within whose line a point lies, or None if no thread stalls there."""
         for frame in point.callers():
             package = package_of(frame)
@@ -201,11 +234,27 @@ class Sites:
         return None
 
 
+def _lines_of(code: CodeType) -> set[int]:
+    return {line for _, _, line in code.co_lines() if line}
+
+
+def _first_line(code: CodeType) -> int:
+    lines = (line for _, line in dis.findlinestarts(code) if line)
+    return next((line for line in lines if line != code.co_firstlineno), code.co_firstlineno)
+
+
+def _select_for_hold(frame: FrameType, held: str, *, has_updates: bool) -> Selected:
+    code, (module, _, number) = frame.f_code, held.rpartition(":")
+    if module == module_of(frame) and int(number) in _lines_of(code):
+        return Selected({_first_line(code), int(number)}, find_updates(code))
+    return Selected([_first_line(code)], find_updates(code) if has_updates else ())
+
+
 @lru_cache(maxsize=8_192)
 def _find_writing_lines(code: CodeType) -> frozenset[int | None]:
     def writes(instruction: dis.Instruction) -> bool:
         if instruction.opname in {"LOAD_ATTR", "LOAD_METHOD"}:
-            return instruction.argval in _WRITING_METHODS
+            return instruction.argval in WRITING_METHODS
         return instruction.opname in _WRITING_INSTRUCTIONS
 
     found = filter(writes, dis.get_instructions(code))

@@ -25,6 +25,7 @@ from leto_sim.hosts.fakes.machine import default_to_utc, raise_open_file_limit
 from leto_sim.hosts.fakes.sqlite import simulate_sqlite
 from leto_sim.hosts.fakes.unsupported import block_unsupported_packages
 from leto_sim.hosts.hangs import describe_tasks, describe_threads
+from leto_sim.hosts.holds import HoldingStalls
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.injection import Injector
 from leto_sim.hosts.isolation.modules import make_private
@@ -124,14 +125,15 @@ class HostWorld:
         if isinstance(self.journal, RecordingJournal):
             self.journal.raft = self.raft
         can_stall = bool(self._names) if stalls is None else stalls
+        plan = self.selection.stalls if can_stall else StallPlan(frozenset())
         self.kernel = Kernel(
             seed=seed,
             scheduler=scheduler,
             dispatcher=Dispatcher(scheduler),
             network=Network(scheduler, seed, streams, self._resolve, self.journal),
-            stalls=Stalls(
+            stalls=(Stalls if plan.hold is None else HoldingStalls)(
                 seed,
-                self.selection.stalls if can_stall else StallPlan(frozenset()),
+                plan,
                 is_requested=bool(stalls),
                 long_delay_max_us=round(
                     min(time_limit_s, TIME_LIMIT_S) * _LONG_STALL_SHARE * SECOND
@@ -139,6 +141,7 @@ class HostWorld:
                 if long_delays
                 else 0,
                 record=partial(self.journal.record, is_minor=True),
+                finds_callers=recorded,
             ),
             packages=PackageWatch(
                 is_enabled=bool(self._names), accepted=package_names(shared_packages)
@@ -412,6 +415,11 @@ class HostWorld:
             notices["threads"] = (
                 "the test's own threads never stall, so a race between them is missed: start them"
                 " in a program, with w.hosts[0].run, or pass stalls=True"
+            )
+        if self._suggests_stalls and kernel.concurrent_import:
+            notices["import"] = (
+                f"a thread imports {kernel.concurrent_import} while others run. No thread stalls"
+                " during an import, so a race with it is missed: import it before they start"
             )
         if self._suggests_long_delays and self.storms.longest_timer_us > DURATION_MAX_US:
             notices["timeouts"] = (

@@ -7,7 +7,7 @@ before, during or after one of these calls. After the first seed, a trial may ge
 
 from collections.abc import Collection, Iterator, Sequence
 from itertools import count
-from typing import Final
+from typing import Any, Final
 
 import attrs
 
@@ -39,6 +39,10 @@ class Trial:
     faults: tuple[CallFault, ...] = ()
     selection: Selection = attrs.Factory(Selection)
     private_packages: frozenset[str] | None = None
+
+    def select(self, **changes: Any) -> "Trial":  # noqa: ANN401
+        """Return the same trial with other values for some fields of its `selection`."""
+        return attrs.evolve(self, selection=attrs.evolve(self.selection, **changes))
 
 
 class NoRequestsMade(Exception):

@@ -17,6 +17,7 @@ _PROCESS: Final = 1_500
 _THREAD: Final = 500
 _EVENT: Final = 60
 _IMPORTED_NAME: Final = 40
+_CENSUS_STEP: Final = 20
 _FRESH_FIXTURE: Final = 50_000  # a guess, because a fixture may do anything
 _POINTS: Final = {
     PointKind.EFFECT: 200,
@@ -30,11 +31,13 @@ _POINTS: Final = {
 
 def count_work(kernel: Kernel, fresh_fixture_count: int) -> int:
     """Return the work of a run that has ended."""
+    census = kernel.stalls.census
     return (
         _PROCESS * len(kernel.processes)
         + _THREAD * kernel.thread_count
         + _EVENT * kernel.dispatcher.event_count
         + _IMPORTED_NAME * kernel.imported_names
         + _FRESH_FIXTURE * fresh_fixture_count
+        + _CENSUS_STEP * len(census.steps if census else ())
         + sum(_POINTS[kind] * count for kind, count in kernel.point_counts.items())
     )

@@ -59,7 +59,8 @@ def test(
         nodes: The number of servers, by default 3. A single one behaves like a redis-server.
         seeds: The number of runs. By default there is one for each phase of each call that the
             programs make. With `hosts` and without `kill` there are 20, and up to 100 if they are
-            short. Under Hypothesis's `@given`, each example has one run, with a seed of its own.
+            short. From 20 on, further runs each hold one thread at one line. Under Hypothesis's
+            `@given`, each example has one run, with a seed of its own.
         kill: The victim of the faults at calls, or several: `"leader"`, `"node"` (the server that
             the program is connected to) or `"program"` (the caller). `"power"` cuts the caller's
             power, and `"pause"` suspends it for a minute. With `()` the runs differ only in their
@@ -144,6 +145,7 @@ def test(
             progress,
             victims=victims,
             asks_for_stalls=bool(stalls or long_delays),
+            may_hold=stalls is None and not long_delays,
             is_repeatable=server is None,
         ).search(seeds, default_count=_SEEDS if hosts is not None and not victims else None)
 

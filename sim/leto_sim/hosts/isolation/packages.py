@@ -23,10 +23,12 @@ from leto_sim.hosts.isolation.marshalling import SCALAR_TYPES, is_extension, is_
 
 _DEPTH_MAX: Final = 4
 _ADAPTERS: Final = "leto_adapters"
+# These have C code, and share only caches.
+_WITH_CACHES: Final = frozenset({"aiohttp", "cryptography", "sqlalchemy"})
 _NEVER_WATCHED: Final = sys.stdlib_module_names | {
     *("", "__main__", "leto", _ADAPTERS, "leto_sim"),
     *("attr", "attrs", "cattrs", "lupa", "xxhash"),  # which Leto itself uses
-    *("aiohttp", "cryptography", "sqlalchemy"),  # which have C code, and share only caches
+    *_WITH_CACHES,
     *("_pytest", "coverage", "hypothesis", "pluggy", "py", "pytest", "six", "typing_extensions"),
 }
 _STATEFUL_STDLIB_MODULES: Final = {"argparse", "collections", "queue", "types"}
@@ -179,6 +181,10 @@ class PackageWatch:
         """For each watched package that has state, a variable that was seen to change."""
         names = sorted(self._dependencies.keys() & _ever_changed.keys())
         return {name: _ever_changed[name] for name in names if name not in self._accepted}
+
+    def keeps_caches(self, package: str) -> bool:
+        """Return whether sharing a package keeps its caches filled, and the user may not know."""
+        return package in _WITH_CACHES and package not in self._accepted
 
     def on_import(self, module_name: str) -> None:
         """Start to watch the package of a module that a program has imported."""
