@@ -132,12 +132,12 @@ def _check_state(
     """Repeat a run without the later calls, and report an assertion that then fails in `state`."""
     if case.subject.state is None:
         return None
-    for wait_s in (0, case.subject.timeout_s):  # a clean-up may go on in the background
-        run = new_run()
-        outcome = run.read_state(wait_s)
-        label, result = outcome[-1]
-        if label != STATE or result.error is None or not result.error.is_assertion:
-            return None
+    if not _ends_with_assertion(new_run().read_state(0)):
+        return None
+    run = new_run()
+    outcome = run.read_state(case.subject.timeout_s)  # a clean-up may go on in the background
+    if not _ends_with_assertion(outcome):
+        return None
     references = read_references()
     if any(reference[-1] != (STATE, _SUCCEEDS) for reference in references):
         return None
@@ -148,6 +148,11 @@ def _check_state(
         outcome=outcome,
         allowed=[(references[0], "without a cancellation")],
     )
+
+
+def _ends_with_assertion(outcome: Outcome) -> bool:
+    label, result = outcome[-1]
+    return label == STATE and result.error is not None and result.error.is_assertion
 
 
 def _read_states(case: Case, new_runs: Sequence[Callable[[], "_Run"]]) -> list[Outcome]:
