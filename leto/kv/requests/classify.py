@@ -5,8 +5,10 @@ These functions also look inside requests that wrap another one, such as SESSION
 
 from typing import Final
 
+from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.commands.table import command_for, find_command
-from leto.kv.requests.envelope import unwrap_envelope
+from leto.kv.requests.envelope import WATCH, split_database, unwrap_envelope
+from leto.kv.requests.transactions import TRANSACTION, decode_requests
 from leto.resp import ErrorReply, Request
 
 ARGUMENTS_MAX: Final = 100_000
@@ -55,6 +57,21 @@ def runs_script(request: Request) -> bool:
         inner_request = session_inner_request(request)
         return bool(inner_request) and runs_script(inner_request)
     return command.group == "scripting" and command.accepts_arg_count(len(request))
+
+
+def keys_named_by_read(request: Request) -> list[tuple[int, bytes]]:
+    """Return the database and name of each key in a read, a WATCH or a transaction of reads."""
+    db_index, command_request = split_database(request)[0], unwrap_envelope(request)
+    if command_request[0] == WATCH:
+        return [(db_index, key) for key in command_request[1:]]
+    if command_request[0] == TRANSACTION:
+        keys = [(int(index), key) for index, key, _ in decode_requests(command_request[1])]
+        for queued_request in decode_requests(command_request[2]):
+            keys += keys_named_by_read(queued_request)
+        return keys
+    command = command_for(command_request)
+    found = None if isinstance(command, ErrorReply) else keys_with_access(command, command_request)
+    return [(db_index, key) for key, _ in found or ()]
 
 
 def may_grow(request: Request) -> bool:

@@ -21,6 +21,7 @@ from leto.kv.hooks import NO_NODE_HOOKS
         ("SADD a 1; SUNIONSTORE a a; RENAME a a; DEL a a", "sadd a, sunionstore a, del a"),
         ("MSET a 1 a 2; SET b 1 PXAT 1", "set a, set a"),
         ("DATABASE 2 ZADD a 1 b", "zadd a"),
+        ("SET a 1; COPY a a DB 1; COPY a a DB 1; COPY a b; COPY a c DB 99", "set a, copy_to a, copy_to b"),
         ("XADD a 1-1 f v; XADD a MAXLEN 1 2-1 f v; XADD a MAXLEN 5 3-1 f v",
          "xadd a, xadd a, xtrim a, xadd a"),
         ("XGROUP CREATE a g 0 MKSTREAM; XREADGROUP GROUP g me STREAMS a >; XACK a g 1-1; XNACK a g FAIL IDS 1 1-1",
@@ -46,3 +47,13 @@ def test_clients_hear_what_has_happened_to_keys(commands, events):
 
     shown = [b" ".join((channel.partition(b"__:")[2], key)).decode() for channel, key in heard]
     assert events == ", ".join(shown)
+
+
+def test_the_events_of_a_copy_are_those_of_its_destination():
+    machine, channels = KeyValueMachine(), []
+    machine.attach(attrs.evolve(NO_NODE_HOOKS, publish=lambda name, *_: channels.append(name) or 0))
+    machine.apply((b"SET", b"a", b"1"), 0)
+
+    machine.configure_keyspace_events("AEn").begin((b"COPY", b"a", b"a", b"DB", b"1"), 0)
+
+    assert [b"__keyevent@1__:new", b"__keyevent@1__:copy_to"] == channels
