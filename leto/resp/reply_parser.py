@@ -17,6 +17,7 @@ import attrs
 from leto.resp.doubles import DECIMAL, parse_double
 from leto.resp.integers import parse_integer
 from leto.resp.replies import (
+    NULL_ARRAY,
     BigNumber,
     Double,
     ErrorReply,
@@ -76,13 +77,21 @@ class ReplyParser(StreamParser):
         limits: The size limits for replies.
         keeps_digits: Whether each `Double` keeps its original text, so that it is encoded again
             exactly as it was received. Numbers beyond the range of a double are then accepted too.
+        keeps_null_arrays: Whether RESP2's null array becomes `NULL_ARRAY` instead of None.
     """
 
-    def __init__(self, limits: ReplyLimits = DEFAULT_LIMITS, *, keeps_digits: bool = False) -> None:
+    def __init__(
+        self,
+        limits: ReplyLimits = DEFAULT_LIMITS,
+        *,
+        keeps_digits: bool = False,
+        keeps_null_arrays: bool = False,
+    ) -> None:
         """Create a parser. With `keeps_digits`, each parsed double also keeps its original text."""
         super().__init__(limits.line_bytes_max)
         self._limits = limits
         self._keeps_digits = keeps_digits
+        self._null_array = NULL_ARRAY if keeps_null_arrays else None
         self._replies: list[Reply] = []
         # The state of the reply that is only partly parsed.
         self._open_aggregates: list[_PartialAggregate] = []  # outermost first
@@ -179,7 +188,7 @@ class ReplyParser(StreamParser):
         """Parse an aggregate's length and open the aggregate. Return False if it is invalid."""
         count = parse_integer(text)
         if count == -1 and type_marker == b"*":
-            return self._add_value(None)
+            return self._add_value(self._null_array)
         if count is None or count < 0:
             return self._fail("invalid aggregate length")
         member_count = count * 2 if type_marker == b"%" else count

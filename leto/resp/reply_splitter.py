@@ -141,3 +141,11 @@ def decode_reply(data: bytes) -> Reply:
     parser.feed(data)
     (reply,) = parser.take(1)
     return reply
+
+
+def decode_losslessly(data: bytes) -> Reply:
+    """Do what `decode_reply` does, but so that encoding the result gives the same bytes again."""
+    parser = ReplyParser(_NO_LIMITS, keeps_digits=True, keeps_null_arrays=True)
+    parser.feed(data)
+    (reply,) = parser.take(1)
+    return reply

@@ -23,7 +23,7 @@ VALUES = {f"key{number}": number for number in range(20)}
 
 
 @pytest.fixture(scope="module")
-def url(new_node):
+def urls(new_node):
     first = new_node("id1", *FLAGS)
     start(first)
     second = new_node("id2", *FLAGS, "-join", f"127.0.0.1:{first.port}")
@@ -33,7 +33,12 @@ def url(new_node):
         split = ["split", "id2", "--slot", "8192", "--address", f"127.0.0.1:{first.port}"]
         subprocess.run([Path(sys.executable).with_name("leto"), *split], check=True, input="")
         client.config_set("independent-shards", "yes")
-    return f"redis://127.0.0.1:{first.port}"
+    return [f"redis://127.0.0.1:{node.port}" for node in (first, second)]
+
+
+@pytest.fixture
+def url(urls):
+    return urls[0]
 
 
 def test_redis_py_needs_pipelines_that_are_no_transactions(url):
@@ -127,12 +132,51 @@ process.exit(0);
 """
 
 
-def test_bullmq_runs_queues_whose_names_are_hash_tags(url, node_js):
+BULLMQ_FLOWS_PROGRAM = """
+import { FlowProducer, Worker } from "bullmq";
+const connection = { host: "127.0.0.1", port: Number(new URL(process.env.LETO).port) };
+const flows = new FlowProducer({ connection });
+for (const queueName of ["{a}flow", "{b}flow"]) {
+  const children = [20, 22].map((data) => ({ name: "part", queueName, data }));
+  await flows.add({ name: "sum", queueName, children });
+  await new Promise((resolve) => new Worker(queueName, async (job) => {
+    if (job.name === "part") return job.data;
+    console.log(Object.values(await job.getChildrenValues()).reduce((sum, part) => sum + part));
+    resolve();
+  }, { connection }));
+}
+process.exit(0);
+"""
+
+RSMQ_PROGRAM = """
+import RedisSMQ from "rsmq";
+const port = Number(new URL(process.env.LETO).port);
+for (const ns of ["{a}rsmq", "{b}rsmq"]) {
+  const rsmq = new RedisSMQ({ host: "127.0.0.1", port, ns }), qname = `jobs${port}`;
+  await rsmq.createQueueAsync({ qname });
+  await rsmq.sendMessageAsync({ qname, message: "42" });
+  const { id, message } = await rsmq.receiveMessageAsync({ qname });
+  console.log(message * await rsmq.deleteMessageAsync({ qname, id }));
+}
+process.exit(0);
+"""
+
+
+@pytest.mark.parametrize("node", [0, 1])
+@pytest.mark.parametrize(
+    "program, result_count",
+    [(BULLMQ_PROGRAM, 4), (BULLMQ_FLOWS_PROGRAM, 2), (RSMQ_PROGRAM, 2)],
+    ids=["BullMQ", "BullMQ's flows", "rsmq"],
+)
+def test_queues_with_hash_tags_work_at_every_node(urls, node_js, node, program, result_count):
+    with redis.Redis.from_url(urls[node]) as client:
+        client.script_flush()
+
     output = subprocess.check_output(
-        [node_js, "--input-type=module", "--eval", BULLMQ_PROGRAM],
+        [node_js, "--input-type=module", "--eval", program],
         cwd=Path(__file__).parent,
-        env=os.environ | {"LETO": url},
+        env=os.environ | {"LETO": urls[node]},
         timeout=60,
     )
 
-    assert [b"42"] * 4 == output.split()
+    assert [b"42"] * result_count == output.split()

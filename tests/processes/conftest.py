@@ -3,7 +3,13 @@
 import pytest
 
 from tests.support import real_nodes
-from tests.support.concurrent_clients import redis_server, servers, three_nodes, two_shards
+from tests.support.concurrent_clients import (
+    redis_server,
+    servers,
+    three_nodes,
+    two_shards,
+    two_shards_reversed,
+)
 from tests.support.real_nodes import cluster_of_three, new_node
 from tests.support.redis_source import new_server, source
 
@@ -17,6 +23,7 @@ __all__ = [
     "source",
     "three_nodes",
     "two_shards",
+    "two_shards_reversed",
 ]
 
 

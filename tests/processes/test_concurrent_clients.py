@@ -2,12 +2,13 @@
 
 import time
 from collections import Counter
+from hashlib import sha1
 from itertools import chain, pairwise
 
 import pytest
 
-from leto.resp import ErrorReply
-from tests.support.concurrent_clients import CLIENT_COUNT, in_one_shard
+from leto.resp import OK, ErrorReply
+from tests.support.concurrent_clients import CLIENT_COUNT, HASH_TAGS, in_one_shard
 
 DRAW = "math.random(1e9) .. '-' .. math.random(1e9)"
 LIMITER = """
@@ -74,7 +75,6 @@ def test_the_times_in_a_pipeline_give_its_order(servers, node):
     assert sorted(set(times)) == times
 
 
-@in_one_shard
 def test_the_times_in_pipelined_transactions_give_their_order(servers):
     client = servers.connect()
     client("RPUSH numbers", *range(100))
@@ -83,6 +83,17 @@ def test_the_times_in_pipelined_transactions_give_their_order(servers):
 
     times = [to_microseconds(reply[1]) for reply in replies[3::4]]
     assert sorted(set(times)) == times
+
+
+def test_a_script_that_was_sent_once_runs_on_all_keys(servers):
+    client, source = servers.connect(), "return redis.call('INCR', KEYS[1])"
+    digest = sha1(source.encode()).hexdigest()
+
+    for first, second in HASH_TAGS, HASH_TAGS[::-1]:
+        client.pipeline("FLUSHALL", "SCRIPT FLUSH", ("EVAL", source, 1, first))
+
+        assert (1,) == client("SCRIPT EXISTS", digest)
+        assert (1,) == client.pipeline("MULTI", f"EVALSHA {digest} 1 {second}", "EXEC")[-1]
 
 
 def test_random_reads_do_not_repeat_on_another_node(servers):
@@ -177,20 +188,36 @@ def test_a_watched_list_that_rename_replaces_fails_the_transaction(servers):
     assert (b"b",) == worker("LRANGE {q}batch 0 -1")
 
 
-@in_one_shard
 @pytest.mark.parametrize(
-    "write, read", [("RPUSH job 1", "LRANGE job 0 -1"), ("SET job 1", "GET job")]
+    "write, reads",
+    [
+        ("RPUSH job 1", ["LRANGE job 0 -1"]),
+        ("SET job 1", ["GET job"]),
+        ("SET job 1", ["EVAL return(redis.call('GET',KEYS[1])) 1 job"]),
+        ("SET job 1", ["INCR {job}polls", "GET job", "INCR {job}polls"]),
+    ],
 )
-def test_a_job_that_came_and_went_under_watch_is_not_done_twice(servers, write, read):
+def test_a_job_that_came_and_went_under_watch_is_not_done_twice(servers, write, reads):
     other, worker = servers.connect(0), servers.connect(1)
     worker("WATCH job")
     other(write)
-    assert worker(read)
+    assert all(worker.pipeline(*reads))
 
-    other.pipeline("DEL job", "INCR done")
-    worker.pipeline("MULTI", "DEL job", "INCR done", "EXEC")
+    other.pipeline("DEL job", "INCR {job}done")
+    worker.pipeline("MULTI", "DEL job", "INCR {job}done", "EXEC")
 
-    assert b"1" == worker("GET done")
+    assert b"1" == worker("GET {job}done")
+
+
+def test_an_update_under_a_lock_is_not_lost_to_a_client_that_watches_the_lock(servers):
+    rival, client = servers.connect(0), servers.connect(1)
+    rival("SET {lock}stock 10")
+    assert [OK, 0, b"10"] == client.pipeline("WATCH lock", "EXISTS lock", "GET {lock}stock")
+
+    rival.pipeline("SET lock token NX", "DECRBY {lock}stock 5", "DEL lock")
+    client.pipeline("MULTI", "SET {lock}stock 9", "EXEC")
+
+    assert b"5" == client("GET {lock}stock")
 
 
 # Subscriptions.
@@ -230,6 +257,25 @@ def test_every_subscriber_gets_the_messages_of_each_publisher_in_order(servers):
     for subscriber in subscribers:
         received = [tuple(map(int, push[2].split())) for push in subscriber.receive(len(sent))]
         assert sent == sorted(received, key=lambda message: message[0])
+
+
+def test_a_burst_of_messages_arrives_whole(servers):
+    subscriber, numbers = servers.connect(1), range(15_000 if len(servers.ports) == 2 else 1_000)
+    subscriber("SUBSCRIBE burst")
+    script = "for i = ARGV[1], ARGV[1] + 999 do redis.call('PUBLISH', 'burst', i) end"
+
+    servers.connect().pipeline(*[("EVAL", script, 0, first) for first in numbers[::1_000]])
+
+    assert list(numbers) == [int(push[2]) for push in subscriber.receive(len(numbers))]
+
+
+def test_a_channel_may_begin_like_those_of_keyspace_events(servers):
+    subscriber = servers.connect(1)
+    subscriber.pipeline("SUBSCRIBE __keycloak", "PSUBSCRIBE __keycloak*")
+
+    servers.connect()("PUBLISH __keycloak logout")
+
+    assert [b"logout"] * 2 == [push[-1] for push in subscriber.receive(2)]
 
 
 def test_a_script_learns_that_its_message_has_a_receiver(servers):

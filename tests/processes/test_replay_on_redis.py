@@ -1,22 +1,28 @@
-"""Many clients use three nodes, and redis-server then executes their commands in the log's order.
+"""Many clients use a cluster, and redis-server then executes their commands in the log's order.
 
 Each client pipelines `INCR order`, a few commands, and `INCR order` again. If the two numbers are
 consecutive, they give the commands' place in the log. A round is compared up to the first pipeline
-that another client's has interrupted.
+that another client's has interrupted. With shards, all keys of a round get one hash tag.
 """
 
 import random
 import re
-from functools import partial
-from itertools import chain, takewhile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import cache, partial
+from itertools import chain, cycle, takewhile
 from typing import NamedTuple
 
 import pytest
 from hypothesis import HealthCheck, Phase, given, settings
 from hypothesis import strategies as st
 
+from leto.kv import command_for, keys_with_flags
+from leto.kv.sharding.slots import SEVERAL_SLOTS, slot_of_request
 from leto.resp import ErrorReply, MapReply, SetReply
 from leto.resp.doubles import parse_double
+from leto_adapters.commands import split
+from leto_adapters.processes import NodeProcess
 from tests.properties import (
     test_redis_agreement,
     test_redis_bits,
@@ -27,7 +33,7 @@ from tests.properties import (
     test_redis_sorted_sets,
     test_redis_streams,
 )
-from tests.support.concurrent_clients import Servers
+from tests.support.concurrent_clients import HASH_TAGS, SPLIT_FLAGS, Servers, start_nodes
 from tests.support.redis_agreement import KEY_NAMES, NEWER_FIELDS, TIMED, UNORDERED
 
 # Each strategy, with the commands that it needs first. A round draws from only one of them.
@@ -47,11 +53,11 @@ STRATEGIES = [
         test_redis_streams.BEFORE.strip().splitlines(),
     ),
 ]
-IN_SCRIPT = (b"EVAL", b"return redis.pcall(unpack(ARGV))", b"0")
+IN_SCRIPT = (b"EVAL", b"return redis.pcall(unpack(ARGV))", b"1")  # then the key `order`
 # These reply whether their time or their random numbers are new, which can be compared.
 FRESH_VALUE_SCRIPTS = [
-    b"return redis.call('SADD', 'times', table.concat(redis.call('TIME'), '.'))",
-    b"return redis.call('SADD', 'draws', math.random(1e9) .. ':' .. math.random(1e9))",
+    b"return redis.call('SADD', KEYS[1], table.concat(redis.call('TIME'), '.'))",
+    b"return redis.call('SADD', KEYS[1], math.random(1e9) .. ':' .. math.random(1e9))",
 ]
 
 
@@ -133,7 +139,7 @@ def is_replayable(request):
 
 
 def is_same_reply(request, expected, actual):
-    name = request[len(IN_SCRIPT) if request[: len(IN_SCRIPT)] == IN_SCRIPT else 0].upper()
+    name = request[len(IN_SCRIPT) + 1 if request[: len(IN_SCRIPT)] == IN_SCRIPT else 0].upper()
     for pattern, ignore in INEXACT_REPLIES:
         if re.fullmatch(pattern, name):
             expected, actual = ignore(expected), ignore(actual)
@@ -149,6 +155,7 @@ class Pipeline(NamedTuple):
     replies: list
 
 
+@cache
 def draw_examples(strategy, count):
     examples = []
 
@@ -163,18 +170,26 @@ def draw_examples(strategy, count):
     return examples
 
 
-def draw_request(rng, examples):
+def with_hash_tag(tag, request):
+    """Put `tag` before each key of a request."""
+    command = command_for(request)
+    found = None if isinstance(command, ErrorReply) else keys_with_flags(command, request)
+    keys = {key for key, _ in found or ()}
+    return request[0], *[tag + word if word in keys else word for word in request[1:]]
+
+
+def draw_request(rng, examples, tag):
     if rng.random() < 0.05:
-        return b"EVAL", rng.choice(FRESH_VALUE_SCRIPTS), b"0"
-    return (IN_SCRIPT if rng.random() < 0.2 else ()) + rng.choice(examples)
+        return b"EVAL", rng.choice(FRESH_VALUE_SCRIPTS), b"1", tag + b"fresh"
+    return ((*IN_SCRIPT, tag + b"order") if rng.random() < 0.2 else ()) + rng.choice(examples)
 
 
-def send_pipelines(examples, seed, client, number):
+def send_pipelines(examples, tag, seed, client, number):
     rng, pipelines = random.Random(f"{seed} {number}"), []
     client("HELLO 3")
     for _ in range(3):
-        requests = [draw_request(rng, examples) for _ in range(rng.randint(1, 6))]
-        commands = ["INCR order", *requests, "INCR order"]
+        requests = [draw_request(rng, examples, tag) for _ in range(rng.randint(1, 6))]
+        commands = [(b"INCR", tag + b"order"), *requests, (b"INCR", tag + b"order")]
         replies = client.pipeline("MULTI", *commands, "EXEC")[-1] if rng.random() < 0.2 else None
         if replies is None or is_discarded(replies):
             replies = client.pipeline(*commands)
@@ -186,36 +201,75 @@ def is_discarded(reply):
     return isinstance(reply, ErrorReply) and reply.message.startswith("EXECABORT")
 
 
-def replay(redis, pipelines):
+def replay(redis, tag, pipelines):
     """Return each request with the replies of Redis and of Leto, as far as the order is known."""
     ordered = list(takewhile(lambda each: each.last == each.first + 1, sorted(pipelines)))
     requests = [request for pipeline in ordered for request in pipeline.requests]
     actual = [reply for pipeline in ordered for reply in pipeline.replies]
-    touch_keys = (b"EXISTS", *KEY_NAMES)  # Redis counts an expired key until a command looks at it
+    # Redis counts an expired key until a command looks at it.
+    touch_keys = with_hash_tag(tag, (b"EXISTS", *KEY_NAMES))
     expected = redis.pipeline(*[each for request in requests for each in (touch_keys, request)])
     return list(zip(requests, expected[1::2], actual, strict=True))
 
 
-@pytest.mark.parametrize(
-    "reply_count, example_count",
-    [(3_000, 100), pytest.param(500_000, 3_000, marks=pytest.mark.thorough)],
-)
-def test_concurrent_clients_get_the_replies_of_redis(
-    three_nodes, redis_server, reply_count, example_count
-):
+def compare_rounds(ports, redis_ports, tags, example_count):
+    """Compare one round after the other, and yield the number of replies in each."""
     workloads = [(draw_examples(strategy, example_count), setup) for strategy, setup in STRATEGIES]
-    compared_count = seed = 0
-
-    with Servers(three_nodes) as nodes, Servers(redis_server) as reference:
+    with Servers(ports) as nodes, Servers(redis_ports) as reference:
         leto, redis = nodes.connect(), reference.connect()
         redis("HELLO 3")
-        while compared_count < reply_count:
-            examples, setup = workloads[seed % len(workloads)]
+        for seed, (tag, (examples, setup)) in enumerate(zip(cycle(tags), cycle(workloads))):
+            tagged = partial(with_hash_tag, tag.encode())
+            preparation = [tagged(line.encode().split()) for line in ("SET order 0", *setup)]
             for client in leto, redis:
-                client.pipeline("FLUSHALL", "SET order 0", *setup)
-            by_client = nodes.run_clients(partial(send_pipelines, examples, seed))
-            results = replay(redis, chain.from_iterable(by_client))
+                client.pipeline("FLUSHALL", *preparation)
+            # The patterns of SORT still name keys of any slot.
+            requests = [
+                r for r in map(tagged, examples) if not tag or slot_of_request(r) != SEVERAL_SLOTS
+            ]
+            send = partial(send_pipelines, requests, tag.encode(), seed)
+            results = replay(redis, tag.encode(), chain.from_iterable(nodes.run_clients(send)))
 
             assert [] == [result for result in results if not is_same_reply(*result)]
-            compared_count += len(results)
-            seed += 1
+            yield len(results)
+
+
+@pytest.mark.parametrize(
+    "cluster, reply_count, example_count",
+    [
+        ("three_nodes", 3_000, 100),
+        ("two_shards", 1_500, 100),
+        pytest.param("three_nodes", 500_000, 3_000, marks=pytest.mark.thorough),
+        pytest.param("two_shards", 200_000, 3_000, marks=pytest.mark.thorough),
+    ],
+)
+def test_concurrent_clients_get_the_replies_of_redis(
+    request, redis_server, cluster, reply_count, example_count
+):
+    ports, tags = request.getfixturevalue(cluster), HASH_TAGS if cluster == "two_shards" else [""]
+
+    with closing(compare_rounds(ports, redis_server, tags, example_count)) as rounds:
+        while reply_count > 0:
+            reply_count -= next(rounds)
+
+
+def test_the_replies_stay_those_of_redis_across_a_split_and_a_planned_stop(new_node, redis_server):
+    old, leader, *others = start_nodes(new_node, "old", "new1", "new2", "new3")
+
+    def split_and_stop():
+        assert 0 == split.main(["new1", "new2", "new3", "-a", str(old.port), *SPLIT_FLAGS])
+        if not leader.is_leading():
+            next(filter(NodeProcess.is_leading, others)).execute("RAFT", "TRANSFER", leader.name)
+        assert 0 == leader.stop()
+
+    ports = [old.port, others[0].port]
+    with (
+        closing(compare_rounds(ports, redis_server, HASH_TAGS, 100)) as rounds,
+        ThreadPoolExecutor() as pool,
+    ):
+        next(rounds)
+        changes = pool.submit(split_and_stop)
+        while not changes.done():
+            next(rounds)
+        changes.result()
+        assert next(rounds) + next(rounds) > 0

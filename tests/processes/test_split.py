@@ -10,6 +10,7 @@ import redis
 from leto_adapters.client import connect
 from leto_adapters.commands import backup, check, export, move, restore, split, status
 from leto_adapters.processes import wait_until
+from tests.support.concurrent_clients import Servers, start_nodes
 from tests.support.real_nodes import start
 
 pytestmark = pytest.mark.thorough
@@ -52,10 +53,31 @@ def test_a_division_is_refused_with_the_commands_that_it_would_break(cluster_of_
     orders = (["id3"], ["id7"], ["id1", "id2", "id3"])
     assert [1, 1, 1] == [split.main([*names, "-a", port]) for names in orders]
 
-    crossing, stranger, nobody = capsys.readouterr().err.splitlines()
+    _, crossing, stranger, nobody = capsys.readouterr().err.splitlines()
     assert "commands with keys of several slots: MGET (1), on keys such as " in crossing
     assert "leto split: no node is named 'id7': the members are id1, id2, id3" == stranger
     assert "would have no voter left" in nobody
+
+
+def test_a_split_first_names_everything_that_it_would_end(new_node, capsys):
+    old, new = start_nodes(new_node, "old", "new")
+    order = ["new", "--slot", "8192", "-a", str(old.port)]
+    old.execute("CONFIG", "SET", "maxclients", "20")
+    with Servers([new.port]) as servers:
+        clients = [servers.connect() for _ in range(20)]
+        clients[0]("CLIENT TRACKING ON")
+        clients[1]("SUBSCRIBE __keyevent@0__:expired")
+        clients[2]("EVAL", "return redis.call('GET', 'cache:1')", 0)
+
+        assert 1 == split.main(order)
+        refusal = capsys.readouterr().err
+        assert 0 == split.main([*order, "--anyway"])
+
+    for text in refusal, capsys.readouterr().err:
+        assert "but maxclients is 20" in text
+        assert "CLIENT TRACKING (1)" in text
+        assert "subscriptions to keyspace events (1)" in text
+        assert "without declaring a key (1), on keys such as cache:*" in text
 
 
 def test_every_kind_of_client_finds_all_keys(shards):

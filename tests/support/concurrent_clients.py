@@ -17,7 +17,9 @@ from tests.support.real_nodes import start
 
 CLIENT_COUNT = 21
 TIMEOUT_S = 60
+HASH_TAGS = ("{b}", "{a}")  # one for each of two shards: the slots 3300 and 15495
 RECOMMENDED_FLAGS = ("-standalone", "yes", "-overload-policy", "wait", "-leader-wait", "30s")
+SPLIT_FLAGS = ("--slot", "8192", "--anyway")
 
 
 class Connection(Client):
@@ -59,20 +61,24 @@ class Servers(ExitStack):
             return list(pool.map(work, connections, range(count)))
 
 
-def start_cluster(new_node, *names):
-    """Start nodes with the recommended flags, and return their ports once all of them vote."""
-    ports = []
+def start_nodes(new_node, *names):
+    """Start nodes with the recommended flags, and return them once all of them vote."""
+    nodes = []
     for name in names:
-        join = ("-join", f"127.0.0.1:{ports[0]}") if ports else ()
-        node = new_node(name, *RECOMMENDED_FLAGS, *join)
-        start(node)
-        ports.append(node.port)
-    with Servers(ports) as servers:
+        join = ("-join", f"127.0.0.1:{nodes[0].port}") if nodes else ()
+        nodes.append(new_node(name, *RECOMMENDED_FLAGS, *join))
+        start(nodes[-1])
+    with Servers([nodes[0].port]) as servers:
         client = servers.connect()
         assert wait_until(
             lambda: client("INFO raft").count(b"role=voter") == len(names), timeout_s=TIMEOUT_S
         )
-    return ports
+    return nodes
+
+
+def start_cluster(new_node, *names):
+    """Do what `start_nodes` does, and return the ports."""
+    return [node.port for node in start_nodes(new_node, *names)]
 
 
 @pytest.fixture
@@ -91,11 +97,17 @@ def three_nodes(new_node):
 def two_shards(new_node):
     """Two shards of one node each, so that every other client goes through the proxy."""
     ports = start_cluster(new_node, "a1", "b1")
-    assert 0 == split.main(["b1", "-a", str(ports[0]), "--anyway"])
+    assert 0 == split.main(["b1", "-a", str(ports[0]), *SPLIT_FLAGS])
     return ports
 
 
-@pytest.fixture(params=["redis_server", "three_nodes", "two_shards"])
+@pytest.fixture
+def two_shards_reversed(two_shards):
+    """The same nodes in the other order, so that each client meets its keys from the other side."""
+    return two_shards[::-1]
+
+
+@pytest.fixture(params=["redis_server", "three_nodes", "two_shards", "two_shards_reversed"])
 def servers(request):
     """Each kind of server in turn, without keys."""
     with Servers(request.getfixturevalue(request.param)) as servers:

@@ -22,9 +22,22 @@ from leto_adapters.commands import subcommand
 from leto_adapters.commands.status import format_size
 from leto_adapters.errors import Failed
 
-CROSSSLOT_WINDOW_S: Final = 86_400  # older cross-slot commands do not prevent a split
+CROSSSLOT_WINDOW_S: Final = 86_400  # older uses do not prevent a split
 
 _CROSSSLOT_FIELD_PREFIX: Final = "crossslot_"
+_FEATURE_FIELD_PREFIX: Final = "oneshard_"
+_FEATURE_COUNT_FIELD: Final = "oneshard_features"  # nodes of release 0.7 and older lack it
+# By the name in INFO: what applications have done, and what a split does to that.
+_FEATURES: Final = {
+    "keyless_scripts": (
+        "scripts that use data without declaring a key",
+        "They will see only the shard of the node that receives them: pass their keys in KEYS",
+    ),
+    "keyspace_events": ("subscriptions to keyspace events", "They will be closed and refused"),
+    "swapdb": ("SWAPDB", "It will be refused"),
+    "sync": ("SYNC, as in redis-cli --rdb", "It will be refused: use leto export or leto backup"),
+    "tracking": ("CLIENT TRACKING", "Its clients will be closed, and it will be refused"),
+}
 _CROSSSLOT_CAVEAT: Final = (
     "note: no command has used keys of several slots in the last day (or since the nodes started,"
     " if that was later). After the split, such commands fail with CROSSSLOT, so check any jobs"
@@ -50,7 +63,9 @@ def main(arguments: Sequence[str]) -> int:
         help="the first slot of the new shard (default: the slot that halves the data)",
     )
     parser.add_switch(
-        "--anyway", "split even if applications use commands with keys of several slots"
+        "--anyway",
+        "split even if applications use what a split ends, such as commands with keys of several"
+        " slots",
     )
     subcommand.add_client_flags(parser)
     options = parser.parse_args(arguments)
@@ -58,16 +73,11 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("name each node once")
 
     def split() -> int:
-        """Repeat the steps of the split until it is complete, and return exit code 0.
-
-        `--anyway` marks the check for commands with keys in several hash slots as already passed.
-        """
+        """Repeat the steps of the split until it is complete, and return exit code 0."""
         credentials = subcommand.load_credentials(options)
         leaders = LeaderFinder(options.address, credentials)
         retry_until_done(
-            _Split(
-                leaders, options.names, options.slot, skips_crossslot_check=options.anyway
-            ).run_next_step
+            _Split(leaders, options.names, options.slot, ignores_uses=options.anyway).run_next_step
         )
         return 0
 
@@ -82,14 +92,16 @@ class _Split:
         leaders: Finds the leader of each shard.
         names: The members of the new shard.
         first_slot: The new shard's first hash slot, or None until it is chosen.
-        skips_crossslot_check: Whether the check for cross-slot commands is skipped or passed.
+        ignores_uses: Whether to split even if applications use what that ends.
+        has_checked_uses: Whether those uses have been named, and have not stopped the split.
         is_size_confirmed: Whether the numbers of voters are sufficient, or the user accepts them.
     """
 
     leaders: LeaderFinder
     names: Sequence[str]
     first_slot: int | None
-    skips_crossslot_check: bool = attrs.field(kw_only=True)
+    ignores_uses: bool = attrs.field(kw_only=True)
+    has_checked_uses: bool = attrs.field(default=False, init=False)
     is_size_confirmed: bool = attrs.field(default=False, init=False)
 
     def run_next_step(self) -> None:
@@ -110,6 +122,9 @@ class _Split:
         if any(set(shard.nodes) == set(self.names) for shard in list_other_shards(leader.info)):
             raise RetryLater("waiting until the new shard has a leader")
         self._check_preconditions(leader)
+        if not self.has_checked_uses:
+            self._check_uses(list(self._fetch_member_infos(leader)), leader)
+            self.has_checked_uses = True
         if not self.is_size_confirmed:
             self._confirm_shard_sizes(leader)
             self.is_size_confirmed = True
@@ -122,10 +137,7 @@ class _Split:
         raise RetryLater("waiting until the new shard has a leader")
 
     def _check_preconditions(self, leader: Leader) -> None:
-        """Raise `Failed` if the shard cannot split, or if clients rely on cross-slot commands.
-
-        `skips_crossslot_check` is set once that check has passed, or from the start by `--anyway`.
-        """
+        """Raise `Failed` if the shard cannot split."""
         if "slots" not in leader.info.fields:
             raise Failed(
                 f"{leader.info.name} cannot be split: a split needs a key-value server with"
@@ -143,19 +155,22 @@ class _Split:
             raise Failed(
                 "the old shard would have no voter left: list only the nodes of the new shard"
             )
-        if self.skips_crossslot_check:
+
+    def _check_uses(self, infos: Sequence[NodeInfo], leader: Leader) -> None:
+        """Name what the split would end, and raise `Failed` if applications have used any of it."""
+        for warning in _find_warnings(infos, self._count_clients_of_other_shards(leader)):
+            print(f"warning: {warning}", file=sys.stderr)
+        uses = _describe_uses(infos)
+        if self.ignores_uses:
+            for use in uses:
+                print(f"warning: applications have used {use}", file=sys.stderr)
             return
-        infos = list(self._fetch_member_infos(leader))
-        crossslot_commands = _describe_crossslot_commands(infos)
-        if crossslot_commands:
+        if uses:
             raise Failed(
-                "in the last day, applications have sent commands with keys of several slots:"
-                f" {crossslot_commands}. After a split, these commands get CROSSSLOT. Give their"
-                " keys a common {hash tag}, or repeat with --anyway. To allow MGET, DEL,"
-                " UNLINK, EXISTS and TOUCH across shards, send CONFIG SET cross-shard-commands"
-                " yes"
+                "in the last day, applications have used what a split ends. Change them, or repeat"
+                " with --anyway",
+                uses,
             )
-        self.skips_crossslot_check = True
         print(_CROSSSLOT_CAVEAT, file=sys.stderr)
         if any(info.fields.get("writes") in {"refuse", "readonly"} for info in infos):
             print(
@@ -195,6 +210,16 @@ class _Split:
             if address is not None:
                 with suppress(Unreachable):
                     yield fetch_info_at(address, leader.credentials)
+
+    def _count_clients_of_other_shards(self, leader: Leader) -> int:
+        """Return the number of connections at the reachable nodes of the other shards."""
+        count = 0
+        for shard in list_other_shards(leader.info):
+            for address in shard.nodes.values():
+                with suppress(Failed):
+                    info = fetch_info_at(address, leader.credentials)
+                    count += int(info.fields.get("connected_clients", 0))
+        return count
 
     def _find_split_point(self, leader: Leader) -> int:
         """Get the hash slot that halves the data from the leader; print the plan and return it.
@@ -242,16 +267,54 @@ class _Split:
             print(f"slots {leader.slots}: {leader.info.fields['keys']} keys at {names}")
 
 
-def _describe_crossslot_commands(infos: Sequence[NodeInfo]) -> str:
-    """List recent commands with keys in several hash slots, their counts and key prefixes."""
+def _find_warnings(infos: Sequence[NodeInfo], other_client_count: int) -> Iterator[str]:
+    """Yield what may go wrong after the split, but is not known to."""
+    unsharded = [info for info in infos if info.fields.get("groups") == "1"]
+    if old_names := [info.name for info in unsharded if _FEATURE_COUNT_FIELD not in info.fields]:
+        yield (
+            f"the release on {', '.join(old_names)} does not count the uses of CLIENT TRACKING,"
+            " keyspace events and scripts that declare no keys. A split ends these, so check your"
+            " applications yourself"
+        )
+    if any(info.fields.get("writes") == "forward" for info in infos):
+        client_counts = [int(info.fields.get("connected_clients", 0)) for info in infos]
+        client_count = other_client_count + sum(client_counts)
+        limits = [int(info.fields["maxclients"]) for info in infos if "maxclients" in info.fields]
+        if limits and client_count >= min(limits):
+            yield (
+                f"the nodes have {client_count} clients in all, but maxclients is {min(limits)}."
+                " After the split, each leader also needs a connection for each client of another"
+                " shard that uses its keys, so raise -maxclients"
+            )
+
+
+def _describe_uses(infos: Sequence[NodeInfo]) -> list[str]:
+    """Describe each recent use of something that a split ends, with its remedy."""
+    uses: list[str] = []
+    calls, keys = _find_recent_calls(infos, _CROSSSLOT_FIELD_PREFIX)
+    if calls:
+        commands = ", ".join([f"{name.upper()} ({count})" for name, count in calls.items()])
+        uses.append(
+            f"commands with keys of several slots: {commands}{keys}. They will get CROSSSLOT: give"
+            " their keys a common {hash tag}. To allow MGET, DEL, UNLINK, EXISTS and TOUCH across"
+            " shards, send CONFIG SET cross-shard-commands yes"
+        )
+    for name, (description, effect) in _FEATURES.items():
+        calls, keys = _find_recent_calls(infos, _FEATURE_FIELD_PREFIX + name)
+        if calls:
+            uses.append(f"{description} ({sum(calls.values())}){keys}. {effect}")
+    return uses
+
+
+def _find_recent_calls(infos: Sequence[NodeInfo], prefix: str) -> tuple[dict[str, int], str]:
+    """Add up the recent calls in the INFO fields with this prefix, and describe their keys."""
     calls: dict[str, int] = {}
     patterns: set[str] = set()
-    for field, line in [item for info in infos for item in info.fields.items()]:
-        stats = parse_subfields(line) if field.startswith(_CROSSSLOT_FIELD_PREFIX) else None
+    for field, line in sorted([item for info in infos for item in info.fields.items()]):
+        stats = parse_subfields(line) if field.startswith(prefix) else None
         if stats is not None and int(stats["seconds_ago"]) < CROSSSLOT_WINDOW_S:
-            name = field.removeprefix(_CROSSSLOT_FIELD_PREFIX).upper()
+            name = field.removeprefix(prefix)
             calls[name] = calls.get(name, 0) + int(stats["calls"])
-            if prefix := stats.get("key_prefix"):
-                patterns.add(f"{prefix}*")
-    commands = ", ".join([f"{name} ({count})" for name, count in sorted(calls.items())])
-    return f"{commands}, on keys such as {', '.join(sorted(patterns))}" if patterns else commands
+            if key_prefix := stats.get("key_prefix"):
+                patterns.add(f"{key_prefix}*")
+    return calls, f", on keys such as {', '.join(sorted(patterns))}" if patterns else ""

@@ -10,7 +10,7 @@ from leto.kv.commands.options import read_integer, read_options
 from leto.kv.commands.table import CommandGroup, always
 from leto.kv.errors import CommandError, required
 from leto.kv.storage.collection import Value
-from leto.kv.storage.databases import DATABASE_COUNT, Databases
+from leto.kv.storage.databases import DATABASE_COUNT, SCRIPTS_DB, Databases
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.paged_string import (
     STRING_TYPES,
@@ -22,6 +22,7 @@ generic_command = CommandGroup("generic")
 command = CommandGroup("server")
 
 EXPIRY_PAUSE_MS_MAX: Final = 3_600_000  # the longest pause that one HOLDEXPIRY can request
+SCRIPT_FLUSH: Final = "SCRIPT FLUSH"  # its name for the `on_flush` hook
 
 
 @command(
@@ -131,8 +132,10 @@ def move(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int
 def flushdb(databases: Databases, db_index: int, arguments: Request, _stamp_ms: int) -> Reply:
     if not _has_valid_flush_args(arguments):
         return errors.SYNTAX
-    if db_index < DATABASE_COUNT:  # the internal databases of scripts are not reported
+    if db_index < DATABASE_COUNT:
         databases.on_flush(f"FLUSHDB {db_index}", databases[db_index].key_count)
+    elif db_index == SCRIPTS_DB:
+        databases.on_flush(SCRIPT_FLUSH, databases[db_index].key_count)
     databases[db_index].clear()
     return OK
 

@@ -235,6 +235,19 @@ def pop_without_blocking(
     return blocking.to_client_reply(reply)
 
 
+def with_timeout(arguments: Request, remaining_us: int) -> Request:
+    """Give a valid blocking command the rest of its timeout. That is at least a millisecond."""
+    timeout_ms = max(1, -(-remaining_us // 1000))
+    if arguments[0].upper().startswith(b"XREAD"):
+        options = XreadOptions()
+        options.read(arguments, is_group=arguments[0].upper() == b"XREADGROUP")
+        position, text = options.block_position, b"%d" % timeout_ms
+    else:
+        position = 1 if _has_timeout_first(arguments) else len(arguments) - 1
+        text = b"%d.%03d" % divmod(timeout_ms, _SECOND_MS)
+    return *arguments[:position], text, *arguments[position + 1 :]
+
+
 def _parse_blocking_xread(arguments: Request) -> tuple[BlockingCommand, int]:
     """Parse XREAD or XREADGROUP. Return it with its BLOCK timeout in milliseconds."""
     options, command_name = XreadOptions(), arguments[0].upper()

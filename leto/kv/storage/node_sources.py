@@ -10,6 +10,7 @@ import attrs
 
 from leto.kv.storage.meter import ResourceMeter
 from leto.kv.storage.prng import Prng
+from leto.resp import Request
 
 
 def _to_microseconds(unix_ms: int) -> int:
@@ -18,6 +19,10 @@ def _to_microseconds(unix_ms: int) -> int:
 
 def _count_no_receivers(_channel: bytes, _is_sharded: bool, _meter: ResourceMeter) -> int:  # noqa: FBT001 - a hook
     return 0
+
+
+def _ignore_request(_request: Request) -> None:
+    pass
 
 
 @attrs.frozen(kw_only=True)
@@ -30,15 +35,20 @@ class NodeSources:
             script sees the keys.
         count_receivers: Returns how many of the node's subscribers a message would reach. It gets
             the channel, whether that is a shard channel, and the meter that counts the work.
+        on_keyless_script: Gets the first command with which a script without keys uses data.
     """
 
     prng: Prng
     take_time_us: Callable[[int], int]
     count_receivers: Callable[[bytes, bool, ResourceMeter], int]
+    on_keyless_script: Callable[[Request], None]
 
 
 def sources_without_node() -> NodeSources:
     """Return the sources of a machine that belongs to no node. They are the same in each run."""
     return NodeSources(
-        prng=Prng(), take_time_us=_to_microseconds, count_receivers=_count_no_receivers
+        prng=Prng(),
+        take_time_us=_to_microseconds,
+        count_receivers=_count_no_receivers,
+        on_keyless_script=_ignore_request,
     )

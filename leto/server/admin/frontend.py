@@ -151,6 +151,14 @@ class AdminFrontend:
     def reject_all(self, error: ErrorReply) -> None:
         """Fail the waiting requests that are not in the log's queues; this frontend has none."""
 
+    def begin_handover(self) -> None:
+        """Finish the work that only this process can do, before it exits; here there is none."""
+
+    @property
+    def is_handing_over(self) -> bool:
+        """True while the process must not exit yet. That lasts at most a few seconds."""
+        return False
+
     # --- end of a turn ---
 
     def flush_replies(self) -> bool:

@@ -11,7 +11,7 @@ the connections without an error. The stop has three stages:
 
 The whole stop takes at most `stop_within_us`, and the first two stages at most half of that. They
 are extended up to the reply deadline while the node is applying entries, because its clients are
-then about to get their replies.
+then about to get their replies. The last stage is extended while messages for other shards remain.
 """
 
 import enum
@@ -59,6 +59,8 @@ class Shutdown:
         if self._stage is _Stage.TRANSFERRING:
             if self._log.batches.open_batch.command_count:  # a busy leader has returned them
                 abandon_unsent_writes(self._log, self._frontend)
+            if self._frontend.is_handing_over:
+                return  # the handover has timers of its own
             if now >= self._exit_deadline or self._is_finished():
                 self._terminate()
             else:
@@ -78,6 +80,7 @@ class Shutdown:
             abandon_unsent_writes(self._log, self._frontend)
             if (member := self._frontend.status.member) is not None:
                 member.transfer_before_shutdown()
+                self._frontend.begin_handover()
         self._timer.set(now)
 
     def _is_drained(self) -> bool:

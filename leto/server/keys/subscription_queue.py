@@ -17,9 +17,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from leto.kv.storage.meter import ResourceMeter
 from leto.raft.actions import RoleName
 from leto.raft.types import Index, Micros, Term
 from leto.resp import ErrorReply, Request
+from leto.server.clients.connection_state import SubscriptionKind
 from leto.server.clients.connections import ClientConnection, CommandHandler
 from leto.server.clients.pubsub import PubSub
 from leto.server.host.turn import Turn
@@ -93,6 +95,22 @@ class SubscriptionQueue:
         while self._changes and self._precedes_current_write(self._changes[0]):
             self._execute(self._changes.popleft())
         return self._pubsub.publish(channel, message, is_sharded)
+
+    def count_receivers(self, channel: bytes, is_sharded: bool, meter: ResourceMeter) -> int:  # noqa: FBT001 - a hook
+        """Count the receivers of a script's message, also those that are about to subscribe.
+
+        Only the leader runs such a script, so its entry follows all commands in the queue.
+        """
+        kind = SubscriptionKind.SHARD if is_sharded else SubscriptionKind.CHANNEL
+        command_name = f"{kind.value}subscribe".encode()
+        newcomers: dict[ClientConnection, None] = {}
+        for change in self._changes:
+            client, request = change.client, change.requests[0]
+            meter.charge(len(request))
+            is_subscribing = request[0].lower() == command_name and channel in request[1:]
+            if is_subscribing and channel not in client.subscriptions.get(kind, ()):
+                newcomers[client] = None
+        return len(newcomers) + self._pubsub.count_receivers(channel, is_sharded, meter)
 
     def _precedes_current_write(self, change: _Change) -> bool:
         """Return whether the write that is being applied surely entered the log after `change`."""

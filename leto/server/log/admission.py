@@ -56,6 +56,8 @@ class AdmissionControl:
         self.is_draining_for_split = False
         # True while this leader must evict keys before it proposes further writes.
         self.is_waiting_for_eviction = False
+        # True while it must first relay Pub/Sub messages to another shard.
+        self.is_waiting_for_relay = False
         self.may_be_replaying = True  # False once `is_replaying` will always return False
         self.forwards_writes = forwards_writes
         self.overload = overload

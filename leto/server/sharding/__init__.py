@@ -15,10 +15,12 @@ Reading order:
   replaced.
 - `redirect` decides which shard serves a request, and `proxy` relays requests to that shard.
 - `request_router` chooses between this shard, the proxy and several shards. `log_requests` looks
-  into requests for it.
+  into requests for it, and `one_shard_features` lists what it rejects.
 - `proxy` runs on `calls` (and `blocking_call`), which retry along `routes`. `inbound` is its other
   end, and `remote_deadline` limits how late a write is applied there. `scatter` merges the replies
-  of several shards.
+  of several shards. `proxied_scripts` keeps the scripts that the proxy has passed on.
+- `relay` passes Pub/Sub messages to the other shards, with a `relay_queue` for each.
+  `relay_receiver` is its other end, and `relay_stats` counts and logs the losses.
 - `shared_state` keeps users, functions and settings equal in all shards, and `shared_changes`
   serves the commands that change them.
 - `manager` wires these parts together and serves their commands. `info` provides INFO fields and

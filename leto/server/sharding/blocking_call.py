@@ -6,16 +6,28 @@ command, which is either an element or the confirmation that nothing was popped.
 
 If an element arrives for a client that has left, this node has the other one put it back.
 
-Invariant: an element that was popped is passed on or put back, unless the connection fails.
+Invariants:
+    1. An element that was popped is passed on or put back, unless the connection fails.
+    2. A retry means the same as the first attempt. It gets only the rest of the timeout, and the
+       `$` of XREAD is replaced with an id beforehand. A plain XREAD finds that id, so the client
+       needs no other permission.
 """
 
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from leto.kv.requests.blocking import with_timeout
+from leto.kv.types.streams.xread import last_entries_request, resolve_with_last_entries
 from leto.raft.types import Micros
-from leto.resp import Protocol
-from leto.server.sharding.calls import InFlight, ProxyRequest, RepliesCallback, ShardCall
+from leto.resp import MapReply, Protocol, Reply, decode_reply
+from leto.server.sharding.calls import (
+    InFlight,
+    ProxyRequest,
+    RepliesCallback,
+    ShardCall,
+    is_rejection,
+)
 from leto.server.sharding.connection import ConnectionFailure, ShardConnection
 from leto.server.sharding.routes import ConnectionPool
 
@@ -30,6 +42,8 @@ _LEADER_CHANGED_ERROR: Final = b"-CLUSTERDOWN the leader of the shard has change
 
 class BlockingCall(ShardCall):
     """The execution of one blocking command, whose own timeout is `timeout_us` (0 for none).
+
+    Call `start` to begin.
 
     `has_client` returns whether the client still waits. If it does not, and the other node is too
     old to put a pop back, `push_back` receives the encoded reply.
@@ -50,11 +64,49 @@ class BlockingCall(ShardCall):
         super().__init__(
             pool, [request], on_replies, db_index=db_index, protocol=protocol, is_wanted=has_client
         )
-        self._timeout_us = timeout_us
+        self._timeout_us = timeout_us  # what was left of it when the command was last sent
+        self._times_out_at = self._turn.now + timeout_us
         self._push_back = push_back
         self._fallback_reply: bytes | None = None  # set by `interrupt`
         self._unblock_deadline: Micros | None = None  # set once CLIENT UNBLOCK has been sent
         self._has_waited = False  # the command in flight has been waiting for seconds
+
+    def start(self) -> None:
+        """Send the command. For XREAD, first ask where its streams end."""
+        request = self._requests[0]
+        command = request.commands[0]
+        query = last_entries_request(command) if command[0].upper() == b"XREAD" else None
+        if query is None:
+            self.send()
+            return
+        ShardCall(
+            self._pool,
+            [ProxyRequest(request.slot, [query], is_read=True)],
+            self._on_last_entries,
+            db_index=self._db_index,
+            protocol=self._protocol,
+            is_wanted=self._is_wanted,
+        ).send()
+
+    def _on_last_entries(self, replies: list[bytes]) -> None:
+        """Send the XREAD with its ids. After an error such as WRONGTYPE, it gets its own error."""
+        if self._replies:
+            return  # it has been interrupted
+        if is_rejection(replies[0]):
+            self._complete(replies)
+            return
+        if not replies[0].startswith(b"-"):
+            request, last_ids = self._requests[0], _last_ids_in(decode_reply(replies[0]))
+            request.commands = [resolve_with_last_entries(request.commands[0], last_ids)]
+        self.send()
+
+    def send(self) -> None:
+        """Send the command with the rest of its timeout."""
+        remaining_us = max(1, self._times_out_at - self._turn.now)
+        if remaining_us < self._timeout_us:
+            request, self._timeout_us = self._requests[0], remaining_us
+            request.commands = [with_timeout(request.commands[0], remaining_us)]
+        super().send()
 
     def interrupt(self, fallback_reply: bytes) -> None:
         """End the wait. The reply is `fallback_reply`, unless the command has a result by then."""
@@ -166,3 +218,14 @@ class BlockingCall(ShardCall):
             super()._retry_or_fail(error, margin_us)
         else:
             self._complete([self._fallback_reply])
+
+
+def _last_ids_in(xread_reply: Reply) -> dict[bytes, bytes]:
+    """Return the id of each stream's only entry in a reply to XREAD, in either protocol."""
+    last_ids: dict[bytes, bytes] = {}
+    streams = xread_reply.pairs if isinstance(xread_reply, MapReply) else xread_reply
+    for stream in streams if isinstance(streams, tuple) else ():
+        match stream:
+            case (bytes(key), ((bytes(entry_id), _),)):
+                last_ids[key] = entry_id
+    return last_ids

@@ -26,7 +26,7 @@ import attrs
 from leto.kv import WATCH
 from leto.kv.sharding.shard_map import SLOT_NOT_SERVED
 from leto.raft.types import Micros
-from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Protocol, Request, encode_reply
+from leto.resp import NULL_ARRAY, RESP2, ErrorReply, Protocol, ReplySplitter, Request, encode_reply
 from leto.resp.quoting import quote_arg
 from leto.server.clients.auth import WRONG_PASSWORD
 from leto.server.host.timers import Timer
@@ -51,7 +51,6 @@ _HALT_PREFIXES: Final = (b"-MOVED ", encode_reply(errors.SLOTS_CHANGED, RESP2))
 _MARKED_ERROR_PREFIX: Final = b"-" + EXECUTED_MARK.encode()
 # This script may have hung a leader, so only its client may decide to send it again.
 _SCRIPT_WAS_LOST: Final = encode_reply(errors.SCRIPT_LOST_WITH_LEADER, RESP2)
-_UNWATCH: Final = (b"UNWATCH",)
 
 
 def _is_always_wanted() -> bool:
@@ -68,6 +67,7 @@ class ProxyRequest:
     is_read: bool
     watch_tokens: Sequence[bytes] = ()  # those of a transaction's watched keys
     needs_user: bool = False  # it must not run as the default user, who would own its session
+    hidden_positions: Sequence[int] = ()  # in the reply to EXEC, of the commands that a proxy adds
 
 
 def is_rejection(reply: bytes) -> bool:
@@ -97,7 +97,6 @@ class InFlight:
     route: Route
     connection: ShardConnection
     requests: list[ProxyRequest]
-    prelude_count: int  # the number of commands, such as UNWATCH, that precede the requests'
     sent_at: Micros
 
 
@@ -174,19 +173,22 @@ class ShardCall:
         slots = route.slots
         requests = list(takewhile(lambda request: request.slot in slots, remaining))
         connection = self._pool.connection_for(
-            route, self._db_index, self._protocol, needs_user=first_request.needs_user
+            route,
+            self._db_index,
+            self._protocol,
+            needs_user=first_request.needs_user,
+            must_unwatch=self._must_unwatch_before(first_request),
         )
         if not self._has_valid_watches(first_request, connection):
             self._complete([encode_reply(NULL_ARRAY, self._protocol)])
             return
-        commands = self._prelude_for(first_request, connection)
-        if first_request.watch_tokens:
-            # Even a rejected EXEC ends the watches there, so a retry must not find them valid.
-            self._pool.begin_watching_on(connection)
-        self._in_flight = InFlight(route, connection, requests, len(commands), self._turn.now)
+        if first_request.commands[0][0] == WATCH:
+            self._pool.on_watch_sent(route.shard.shard_id)
+        elif len(first_request.commands) > 1:
+            self._pool.on_exec_sent(route.shard.shard_id)
+        self._in_flight = InFlight(route, connection, requests, self._turn.now)
         self._contact_token = self._routes.contact_token(route)
-        for request in requests:
-            commands += request.commands
+        commands = [command for request in requests for command in request.commands]
         self._timer.set(self._next_check_at())
         connection.send_requests(commands, partial(self._on_response, self._in_flight))
 
@@ -229,21 +231,11 @@ class ShardCall:
             for token in request.watch_tokens
         )
 
-    def _prelude_for(self, request: ProxyRequest, connection: ShardConnection) -> list[Request]:
-        """Return the commands to send ahead of `request`: UNWATCH, or none.
-
-        UNWATCH is needed if the connection may still watch keys that the client no longer watches.
-        A client's first WATCH, or one on a new connection, also starts a new series of watches.
-        """
-        pool = self._pool
-        is_watching = pool.is_watching_on(connection)
-        if request.commands[0][0] == WATCH and pool.client is not None:
-            if is_watching and pool.client.watched_keys:
-                return []
-            pool.begin_watching_on(connection)
-            return [_UNWATCH]
-        is_unwatched_transaction = len(request.commands) > 1 and not request.watch_tokens
-        return [_UNWATCH] if is_watching and is_unwatched_transaction else []
+    def _must_unwatch_before(self, request: ProxyRequest) -> bool:
+        """Return whether a request must not meet the watches that its client has ended."""
+        if request.commands[0][0] == WATCH and self._pool.client is not None:
+            return not self._pool.client.watched_keys
+        return len(request.commands) > 1 and not request.watch_tokens
 
     def _next_check_at(self) -> Micros:
         """Return the time at which to call `_check_in_flight`."""
@@ -389,10 +381,12 @@ def _one_reply_per_request(
     """
     requests = in_flight.requests
     received = response.replies if isinstance(response, ConnectionFailure) else response
-    replies = list(received[in_flight.prelude_count :])
+    replies = list(received)
     if len(requests[0].commands) > 1:
         last_reply = replies[len(requests[0].commands) - 1 :]
-        replies = [reply for reply in replies if is_rejection(reply)][:1] or last_reply
+        replies = [reply for reply in replies if is_rejection(reply)][:1] or [
+            _without_elements(reply, requests[0].hidden_positions) for reply in last_reply
+        ]
     if isinstance(response, ConnectionFailure):
         reason = f"{in_flight.route.node.name}: {response.reason}"
         replies += [
@@ -402,6 +396,16 @@ def _one_reply_per_request(
             for request in requests[len(replies) :]
         ]
     return replies
+
+
+def _without_elements(reply: bytes, positions: Sequence[int]) -> bytes:
+    """Remove elements from an encoded array. Return any other reply unchanged."""
+    if not positions or not reply.startswith(b"*") or reply.startswith(b"*-1"):
+        return reply
+    splitter, removed = ReplySplitter(), frozenset(positions)
+    splitter.feed(reply.partition(b"\r\n")[2])
+    kept = [element for position, element in enumerate(splitter.take()) if position not in removed]
+    return b"".join([b"*%d\r\n" % len(kept), *kept])
 
 
 def _count_final_replies(requests: list[ProxyRequest], replies: list[bytes]) -> int:

@@ -6,7 +6,7 @@ send:
 - `RAFT GROUP id`, to verify the shard when they open a connection;
 - `RAFT TELL id [rows]`, to gossip their shard map and get this node's report;
 - `RAFT PROXY`, `DEADLINE`, `UNDO` and `SHARED`, which `inbound` and `shared_state` explain;
-- `RAFT RELAY PUBLISH channel message`, to relay a Pub/Sub message;
+- `RAFT RELAY`, to relay Pub/Sub messages, as `relay_receiver` explains;
 - `RAFT EXPECT name slots address`, if they expect a node of those slots here, but find another one.
 
 The manager also redirects a JOIN to the shard that the joining node belongs to, and moves this node
@@ -16,17 +16,14 @@ to a new shard when a split names it.
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final
 
-from leto.control_commands import control_command
 from leto.kv import KeyValueMachine, help_or_error
-from leto.kv.requests.envelope import RELAYED
 from leto.kv.sharding import changes
-from leto.kv.sharding.shard_map import Shard, ShardMap, decode_shards
+from leto.kv.sharding.shard_map import NO_SHARD, Shard, ShardMap, decode_shards
 from leto.kv.sharding.slots import SLOT_COUNT, parse_slots
-from leto.levels import SHARDING_LEVEL
 from leto.raft.configuration import Configuration
 from leto.raft.entries import Command, Entry
 from leto.raft.types import NodeId
-from leto.resp import OK, ErrorReply, Request, encode_requests, parse_integer
+from leto.resp import OK, ErrorReply, Request, parse_integer
 from leto.server.addresses import parse_address
 from leto.server.admin.raft_command import decode_arg
 from leto.server.admin.status import ServerStatus
@@ -43,8 +40,12 @@ from leto.server.sharding.fence import Fence
 from leto.server.sharding.gossip import WRONG_SHARD, ShardGossip
 from leto.server.sharding.info import ShardInfo
 from leto.server.sharding.meet import MeetCommands
+from leto.server.sharding.one_shard_features import KEYLESS_SCRIPTS
 from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
+from leto.server.sharding.relay import MessageRelay
+from leto.server.sharding.relay_receiver import RelayReceiver
+from leto.server.sharding.relay_stats import RelayStats
 from leto.server.sharding.replaced_shards import ReplacedShardNotifier
 from leto.server.sharding.request_router import ShardRouter
 from leto.server.sharding.shared_changes import SharedChanges
@@ -56,7 +57,6 @@ from leto.steps import Steps
 from leto.wire import ClusterId
 
 _USER_NOT_REPLICATED_YET: Final = ErrorReply("CLUSTERDOWN this shard does not know that user")
-_PUBLISH_COMMANDS: Final = (b"PUBLISH", b"SPUBLISH")
 
 
 def _log_changes_shards(entries: Sequence[Entry]) -> bool:
@@ -84,7 +84,7 @@ def _expects_node(shard: Shard, name: str) -> bool:
 
 
 class ShardManager:
-    """The owner of this node's gossip, redirector, proxy and split procedure.
+    """The owner of this node's gossip, redirector, proxy, relay and split procedure.
 
     Args:
         clients: A live view of the connected clients.
@@ -114,6 +114,11 @@ class ShardManager:
         self.router = ShardRouter(
             machine, self.redirector, self.proxy, self.shared_changes, clients
         )
+        relay_stats = RelayStats(host)
+        self.message_relay = MessageRelay(host, log, self.gossip, relay_stats)
+        self.relay_receiver = RelayReceiver(
+            host, log, machine, self.gossip, relay_stats, self._is_split_imminent
+        )
         self._set_clients_paused = set_clients_paused
         self._on_slots_changed = on_slots_changed
         self._member: LocalMember | None = None  # this and `_splitter` are set in `on_boot`
@@ -130,7 +135,15 @@ class ShardManager:
 
     def create_info(self, status: ServerStatus) -> ShardInfo:
         """Create the object that describes the shards for INFO, warnings and CLUSTER."""
-        return ShardInfo(status, self._machine, self.gossip, self.redirector, self.fence)
+        return ShardInfo(
+            status,
+            self._machine,
+            self.gossip,
+            self.redirector,
+            self.fence,
+            self.router,
+            self.message_relay,
+        )
 
     def on_boot(self, member: LocalMember, restored_entries: Sequence[Entry]) -> None:
         """Finish the setup once the node has booted.
@@ -146,13 +159,25 @@ class ShardManager:
         elif snapshot is not None:
             member.identity.shard_ids_known_at_index = snapshot.last_included.index
         self._member = member
-        self._splitter = ShardSplitter(self._host, self._log, self._machine, member, self.gossip)
+        self._splitter = ShardSplitter(
+            self._host, self._log, self._machine, member, self.gossip, self.message_relay
+        )
         self.gossip.on_boot(member.cluster_view)
 
     def on_role_change(self) -> None:
-        """Notify the split procedure of a change of the Raft role, term or leader."""
+        """Notify the split procedure and the relay of a change of the role, term or leader."""
         if self._splitter is not None:
             self._splitter.on_role_change()
+            self.message_relay.on_role_change()
+        if self._log.admission.is_not_leader:
+            self.relay_receiver.end_all(errors.TERM_CHANGED)
+
+    def on_keyless_script(self, request: Request) -> None:
+        """Count a script that has declared no keys, but uses data in this command."""
+        self.redirector.count_feature(KEYLESS_SCRIPTS, request)
+
+    def _is_split_imminent(self) -> bool:
+        return self._splitter is not None and self._splitter.is_split_imminent
 
     # --- events of the state machine and the configuration ---
 
@@ -220,6 +245,7 @@ class ShardManager:
         self.router.update_checked_commands()
         self._shared_state.on_shard_map_change()
         self._replaced_shard_notifier.on_shard_map_change()
+        self.message_relay.on_shard_map_change()
         if self._splitter is not None:
             self._splitter.schedule_poll()
         if shard_map is None:
@@ -235,24 +261,23 @@ class ShardManager:
             self._host.timers.call_in(0, self._on_slots_changed)  # not while applying an entry
 
     def relay(self, publish_request: Request) -> None:
-        """Relay an applied PUBLISH to the other shards, if this node is the caught-up leader.
+        """Pass an applied PUBLISH to the relay.
 
-        Messages from earlier terms are not relayed, because the previous leader may have done so.
         The nodes of a new shard apply the whole split entry, so they have the messages in it.
         """
-        if not self._log.log_clock.is_leader_clock_running:
-            return
-        for shard_id, remote in self.gossip.remote_shards.items():
-            if (self._log.applier.running_index, shard_id) != self._last_split:
-                remote.relay(publish_request)
+        if self.gossip.remote_shards:
+            split_index, new_shard_id = self._last_split
+            is_split_entry = self._log.applier.running_index == split_index
+            self.message_relay.relay(publish_request, new_shard_id if is_split_entry else NO_SHARD)
 
     # --- commands from other shards ---
 
     def raft_handlers(self) -> dict[bytes, CommandHandler]:
         """Return the handlers of the RAFT subcommands that the module's docstring lists."""
-        names = (b"GROUP", b"TELL", b"RELAY", b"EXPECT", b"PROXY", b"DEADLINE", b"UNDO")
+        names = (b"GROUP", b"TELL", b"EXPECT", b"PROXY", b"DEADLINE", b"UNDO")
         return {
             **dict.fromkeys(names, self._serve_other_shard),
+            b"RELAY": self.relay_receiver.serve,
             b"SHARED": self._shared_state.serve,
         }
 
@@ -264,8 +289,6 @@ class ShardManager:
                 connection.reply(OK if self._serves_shard(shard_id_hex) else WRONG_SHARD)
             case b"TELL", (_shard_id_hex, *_rows):
                 self._serve_gossip(connection, args)
-            case b"RELAY", (_command, _channel, _message):
-                connection.reply(self._publish_relayed(args) or OK)
             case b"EXPECT", (_name, _slots, _address):
                 self._serve_raft_expect(*map(decode_arg, args))
                 connection.reply(OK)
@@ -365,19 +388,6 @@ class ShardManager:
         else:
             connection.reply(self.gossip.build_report().as_reply())
 
-    def _publish_relayed(self, args: Request) -> ErrorReply | None:
-        """Serve RAFT RELAY: propose another shard's PUBLISH, or return an error."""
-        if args[0].upper() not in _PUBLISH_COMMANDS or self._machine.command_level < SHARDING_LEVEL:
-            return WRONG_SHARD
-        rejection = self._log.admission.check_write(force_forward=True)
-        request = control_command(RELAYED, *args)
-        body = encode_requests([request])
-        if rejection is None and len(body) > self._host.settings.limits.write_bytes_max:
-            rejection = errors.too_large(len(body), self._host.settings.limits.write_bytes_max)
-        if rejection is None:
-            self._log.deadlines.add_pending(self._log.batches.submit([request]))
-        return rejection
-
     def _redirect_joiner(self, name: str) -> ErrorReply | None:
         """Return a redirect if the node with this name belongs to another shard.
 
@@ -462,6 +472,7 @@ class ShardManager:
             assert self._own_slots == shard_map.own_slots, "the frontend knows the current slots"
         self.gossip.check_invariants()
         self.fence.check_invariants()
+        self.message_relay.check_invariants()
         self.redirector.check_invariants()
         self.proxy.check_invariants(connected)
         self._shared_state.check_invariants()

@@ -6,7 +6,8 @@ The authoritative check is in the state machine (`leto.kv.sharding`). This one k
 would be rejected out of the log, and lets `MOVED` name the other shard's current leader.
 
 Until the cluster splits, nothing is rejected. The node only counts the commands whose keys span
-several hash slots, because these will stop working after the first split.
+several hash slots, and the uses of `one_shard_features`, because these will stop working after the
+first split.
 """
 
 import re
@@ -44,8 +45,8 @@ _KEY_PREFIX: Final = re.compile(rb"[{:]?[A-Za-z_.-]{0,12}:?")
 
 
 @attrs.define
-class CrossSlotStats:
-    """How often a command had keys in several slots. A uniform pipeline counts at most once."""
+class UsageStats:
+    """How often something was used that a split ends. A uniform pipeline counts at most once."""
 
     count: int = 0
     last_seen_ms: int = 0  # Unix time
@@ -75,7 +76,8 @@ class Redirector:
         )
         self.checked_commands = self._multi_key_commands
         # By command, since this process started.
-        self.cross_slot_stats: dict[str, CrossSlotStats] = {}
+        self.cross_slot_stats: dict[str, UsageStats] = {}
+        self.feature_stats: dict[str, UsageStats] = {}  # likewise, by feature
 
     def update_checked_commands(self) -> None:
         """Choose the commands whose slots are checked.
@@ -157,7 +159,19 @@ class Redirector:
 
     def _record_cross_slot(self, command_name: str, requests: Sequence[Request]) -> None:
         """Count one cross-slot call of a command, and record its time."""
-        stats = self.cross_slot_stats.setdefault(command_name, CrossSlotStats())
+        self._record(self.cross_slot_stats.setdefault(command_name, UsageStats()), requests)
+
+    def count_feature(self, name: str, request: Request) -> None:
+        """Count one use of a feature that a split would end, unless the cluster has split."""
+        if self._gossip.shard_map is None:
+            self._record(self.feature_stats.setdefault(name, UsageStats()), [request])
+
+    def renew_feature(self, name: str) -> None:
+        """Record that a feature which has been counted is still in use."""
+        if name in self.feature_stats:
+            self.feature_stats[name].last_seen_ms = self._turn.unix_ms
+
+    def _record(self, stats: UsageStats, requests: Sequence[Request]) -> None:
         if self._turn.unix_ms - stats.sampled_at_ms >= _SAMPLE_INTERVAL_MS:
             prefix = _KEY_PREFIX.match(next(filter(None, map(first_key, requests)), b""))
             stats.key_prefix = prefix[0].decode() if prefix else ""

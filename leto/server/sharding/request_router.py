@@ -40,6 +40,12 @@ from leto.server.sharding.log_requests import (
     commands_in,
     concerns_all_keys,
 )
+from leto.server.sharding.one_shard_features import (
+    ONE_SHARD_COMMANDS,
+    feature_used_by,
+    features_in_use,
+)
+from leto.server.sharding.proxied_scripts import EVALSHA_COMMANDS
 from leto.server.sharding.proxy import ShardProxy
 from leto.server.sharding.redirect import Redirector
 from leto.server.sharding.scatter import MULTI_KEY_COMMANDS, Scatter
@@ -50,25 +56,9 @@ from leto.server.sharding.shared_changes import (
 )
 
 _SCATTERED_KEYS_MAX: Final = 10_000  # they are divided in one step
-_ONE_SHARD_COMMANDS: Final = frozenset({"client", "psubscribe", "subscribe", "swapdb", "sync"})
-_KEYLESS_COMMANDS: Final = WHOLE_CLUSTER_COMMANDS | _ONE_SHARD_COMMANDS | {*SHARED_SUBCOMMANDS}
-_KEYSPACE_CHANNEL_PREFIX: Final = b"__key"
-_PER_SHARD_REMEDY: Final = "connect to each shard through a node that runs without -standalone"
-_NO_SWAPDB: Final = ErrorReply(
-    "ERR SWAPDB cannot be atomic across shards: let the application SELECT the other database, or"
-    f" {_PER_SHARD_REMEDY}"
-)
-_NO_SYNC: Final = ErrorReply(
-    "ERR SYNC would send the keys of only one shard: use `leto export` or `leto backup`"
-)
-_NO_TRACKING: Final = ErrorReply(
-    "ERR CLIENT TRACKING would miss the changes in other shards: turn client-side caching off, or"
-    f" {_PER_SHARD_REMEDY}"
-)
-_NO_KEYSPACE_EVENTS: Final = ErrorReply(
-    f"ERR keyspace events would come from only one shard: use PUBLISH, or {_PER_SHARD_REMEDY}"
-)
-_LOCAL_COMMANDS_OBSTACLE: Final = "the transaction has commands without keys, such as SELECT"
+_UNSHARDED_KEYLESS_COMMANDS: Final = WHOLE_CLUSTER_COMMANDS | ONE_SHARD_COMMANDS
+_KEYLESS_COMMANDS: Final = _UNSHARDED_KEYLESS_COMMANDS | {*SHARED_SUBCOMMANDS}
+_SETTINGS_OBSTACLE: Final = "the transaction also has a CONFIG SET: send that on its own"
 
 
 class Destination(enum.Enum):
@@ -82,10 +72,6 @@ def _is_shared_change(request: Request) -> bool:
     """Return whether a request without a prefix changes users, functions or the script cache."""
     subcommands = SHARED_SUBCOMMANDS.get(command_name_of(request), frozenset())
     return len(request) > 1 and request[1].upper() in subcommands
-
-
-def _has_keyspace_channel(channels: Iterable[bytes]) -> bool:
-    return any(channel.startswith(_KEYSPACE_CHANNEL_PREFIX) for channel in channels)
 
 
 def _changes_shared_state(command: Request) -> bool:
@@ -107,21 +93,6 @@ def _fail_matching_requests(client: ClientConnection, matches: Callable[[Request
             )
 
 
-def _one_shard_error(command_name: str, request: Request) -> ErrorReply | None:
-    """Return the error for a request that would silently concern only one shard, or else None."""
-    match command_name:
-        case "swapdb":
-            return _NO_SWAPDB
-        case "sync":
-            return _NO_SYNC
-        case "client" if [arg.upper() for arg in request[1:3]] == [b"TRACKING", b"ON"]:
-            return _NO_TRACKING
-        case "subscribe" | "psubscribe" if _has_keyspace_channel(request[1:]):
-            return _NO_KEYSPACE_EVENTS
-        case _:
-            return None
-
-
 def _transaction_error(command_name: str) -> ErrorReply:
     return ErrorReply(
         f"ERR {command_name.upper()} concerns all shards, so it cannot be part of a transaction:"
@@ -140,7 +111,7 @@ class ShardRouter:
         shared_changes: SharedChanges,
         clients: Iterable[ClientConnection],
     ) -> None:
-        self.checked_commands = redirector.checked_commands | WHOLE_CLUSTER_COMMANDS
+        self.checked_commands = redirector.checked_commands | _UNSHARDED_KEYLESS_COMMANDS
         self._clients = clients
         self._machine = machine
         self._redirector = redirector
@@ -157,7 +128,7 @@ class ShardRouter:
         self._redirector.update_checked_commands()
         shard_map = self._gossip.shard_map or self._machine.shard_map  # the latter while moving
         self._has_several_shards = shard_map is not None and len(shard_map.shards) > 1
-        keyless = _KEYLESS_COMMANDS if self._has_several_shards else WHOLE_CLUSTER_COMMANDS
+        keyless = _KEYLESS_COMMANDS if self._has_several_shards else _UNSHARDED_KEYLESS_COMMANDS
         self.checked_commands = self._redirector.checked_commands | keyless
 
     def can_skip_routing(
@@ -168,10 +139,16 @@ class ShardRouter:
             command_name in _KEYLESS_COMMANDS
             or self._inbound.is_halted(client)
             or self._proxy.is_rerouting(client)
+            or (
+                command_name in EVALSHA_COMMANDS
+                and any(map(self._proxy.scripts.is_missing_in_own_shard, requests))
+            )
         ):
             return False
         if command_name in WHOLE_CLUSTER_COMMANDS:
             return not self._inbound.is_from_proxy(client)
+        if command_name in ONE_SHARD_COMMANDS:
+            return False
         return self._redirector.are_served_here(command_name, requests)
 
     def route(
@@ -190,6 +167,8 @@ class ShardRouter:
             and (outcome := self._route_keyless(client, command.name, inner_request))
         ):
             return outcome
+        if command.name in ONE_SHARD_COMMANDS and self._expects_all_shards(client):
+            self._count_feature(command.name, inner_request)
         if command.name not in self._redirector.checked_commands:
             return None
         rejection = self._redirector.check_request(command.name, request)
@@ -201,19 +180,36 @@ class ShardRouter:
         is_queued = outcome is Destination.ONE_SHARD and client.transaction is not None
         return None if is_queued else outcome
 
+    def _count_feature(self, command_name: str, request: Request) -> None:
+        if feature := feature_used_by(command_name, request):
+            self._redirector.count_feature(feature.name, request)
+
+    def note_features_in_use(self) -> None:
+        """Record that the features which clients have turned on are still in use now."""
+        for client in self._clients if self._is_standalone else ():
+            for feature in features_in_use(client) if self._expects_all_shards(client) else ():
+                self._redirector.renew_feature(feature.name)
+
+    def with_proxied_script(self, client: ClientConnection, evalsha: Request) -> Request:
+        """Turn an EVALSHA into an EVAL if its script has only been sent to other shards so far."""
+        scripts, command = self._proxy.scripts, unwrap_envelope(evalsha)
+        if not scripts.is_missing_in_own_shard(command):
+            return evalsha
+        return *evalsha[: len(evalsha) - len(command)], *scripts.expand(client, command)
+
     def route_transaction(
         self,
         client: ClientConnection,
         watched: Iterable[tuple[int, bytes]],
         requests: Sequence[Request],
         *,
-        has_local_commands: bool = False,
+        changes_settings: bool = False,
     ) -> Destination | ErrorReply | None:
-        """Route EXEC or WATCH, as `route` does. Commands such as SELECT cannot be proxied."""
+        """Route EXEC or WATCH, as `route` does. A change of settings cannot be proxied."""
         rejection = self._redirector.check_transaction(watched, requests)
         outcome = self._route_keys(client, rejection, requests)
-        if outcome is Destination.ONE_SHARD and has_local_commands:
-            return rejection and self._cannot_proxy_error(rejection, _LOCAL_COMMANDS_OBSTACLE)
+        if outcome is Destination.ONE_SHARD and changes_settings:
+            return rejection and self._cannot_proxy_error(rejection, _SETTINGS_OBSTACLE)
         return outcome
 
     def check_queued_commands(
@@ -229,8 +225,8 @@ class ShardRouter:
             command_name = command_name_of(command)
             if command_name in WHOLE_CLUSTER_COMMANDS:
                 return _transaction_error(command_name)
-            if error := _one_shard_error(command_name, command):
-                return error
+            if feature := feature_used_by(command_name, command):
+                return feature.error
         return None
 
     def _route_keys(
@@ -308,8 +304,9 @@ class ShardRouter:
             return self._route_shared_change(client, request)
         if not self._expects_all_shards(client):
             return None
-        if command_name in _ONE_SHARD_COMMANDS:
-            return _one_shard_error(command_name, request)
+        if command_name in ONE_SHARD_COMMANDS:
+            feature = feature_used_by(command_name, request)
+            return None if feature is None else feature.error
         if client.transaction is not None:
             return _transaction_error(command_name)
         obstacle = self._proxy.reason_not_to_proxy(client)
@@ -344,13 +341,18 @@ class ShardRouter:
         EXEC routes as a whole.
         """
         shared_changes = self._shared_changes
-        if not _is_shared_change(request) or not shared_changes.must_reach_all_shards(client):
+        is_for_shards = _is_shared_change(request) or self._asks_for_proxied_script(request)
+        if not (is_for_shards and shared_changes.must_reach_all_shards(client)):
             return None
         if client.transaction is not None:
             return None
         if (request[1].upper(), *request[2:3]) == (b"SETUSER", DEFAULT_USER):
             return shared_changes.check_default_user(request[3:]) or Destination.SEVERAL_SHARDS
         return Destination.SEVERAL_SHARDS
+
+    def _asks_for_proxied_script(self, request: Request) -> bool:
+        is_exists = [word.upper() for word in request[:2]] == [b"SCRIPT", b"EXISTS"]
+        return is_exists and any(map(self._proxy.scripts.has, request[2:]))
 
     def _changes_functions_in_session(self, client: ClientConnection, request: Request) -> bool:
         """Return whether a SESSION request makes a change that must then reach the other shards."""
@@ -365,7 +367,7 @@ class ShardRouter:
     def submit_to_several_shards(self, client: ClientConnection, request: Request) -> None:
         """Execute a request whose destination is `SEVERAL_SHARDS`; later requests wait for it."""
         command = unwrap_envelope(request)
-        if _is_shared_change(command):
+        if command_name_of(command) in SHARED_SUBCOMMANDS:
             self._shared_changes.submit(client, command)
         elif command_name_of(command) == "session":
             is_proxied = is_moved(self._redirector.check_slot(slot_of_request(command)))
@@ -398,8 +400,5 @@ class ShardRouter:
                 _fail_matching_requests(client, _needs_all_shards)
             if self._shared_changes.must_reach_all_shards(client):
                 _fail_matching_requests(client, _changes_shared_state)
-            if expects_all_shards and (
-                client.tracking is not None
-                or any(map(_has_keyspace_channel, client.subscriptions.values()))
-            ):
+            if expects_all_shards and features_in_use(client):
                 client.drain_and_close()

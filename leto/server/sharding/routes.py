@@ -1,7 +1,8 @@
 """Routes to the shards: which node to ask for a slot, and the connections to those nodes.
 
 Each client has its own connections, which are set up with its database, protocol version and user.
-The node has one more set for its own requests.
+The node has one more set for its own requests. A connection outlasts a change of the database or
+the protocol, because the client's watches depend on it.
 
 Until the shards share their users (`leto.server.sharding.shared_state`), a user may be missing in
 one of them. An unrestricted user is then served there as the default user.
@@ -11,7 +12,8 @@ from typing import Final
 
 import attrs
 
-from leto.kv.acl import DEFAULT_USER
+from leto.kv import KeyValueMachine
+from leto.kv.acl import DEFAULT_USER, User
 from leto.kv.sharding.shard_map import Shard, ShardNode, moved_error
 from leto.levels import PROXIED_WRITES_WAIT_LEVEL
 from leto.raft.types import Micros
@@ -26,6 +28,7 @@ from leto.server.sharding.gossip import ShardGossip
 from leto.server.sharding.remote_deadline import RAFT_DEADLINE
 
 _FIRST_READS_MAX: Final = 16
+_UNWATCH: Final = (b"UNWATCH",)
 
 
 @attrs.frozen
@@ -46,7 +49,9 @@ class Routes:
         admission: AdmissionControl,
         availability: Availability,
         gossip: ShardGossip,
+        machine: KeyValueMachine,
     ) -> None:
+        self._machine = machine
         self.host = host
         self.gossip = gossip
         # Slightly shorter than the reply deadline, whose error cannot promise "not applied".
@@ -66,6 +71,12 @@ class Routes:
             remote = self.gossip.remote_shards.get(shard.shard_id)
             leaders = [] if remote is None else [remote.likely_leader]
         return Route(shard, shard_map.slots_of(shard), leaders[0]) if leaders else None
+
+    def may_run(self, client: ClientConnection | None, command: Request) -> bool:
+        """Return whether a command that this node adds on behalf of a client is allowed."""
+        if client is None or client.guard is None:
+            return True
+        return (self._machine.users[client.identity.name] or User()).check(command) is None
 
     def outage_reason_of(self, slot: int) -> str:
         """Return why the shard of a slot is known to be down, or else an empty string.
@@ -150,6 +161,28 @@ class Routes:
         remote.on_node_failure(route.node)
 
 
+@attrs.define
+class _PooledConnection:
+    """A connection, and its state at the other node."""
+
+    connection: ShardConnection
+    fixed_setup: list[Request]  # another value needs another connection
+    db_index: int = 0
+    protocol: Protocol = RESP2
+    has_watches: bool = False
+
+
+def _setup_changes(
+    old_db_index: int, old_protocol: Protocol, db_index: int, protocol: Protocol
+) -> list[Request]:
+    changes: list[Request] = []
+    if protocol != old_protocol:
+        changes.append((b"HELLO", b"2" if protocol == RESP2 else b"3"))
+    if db_index != old_db_index:
+        changes.append((b"SELECT", b"%d" % db_index))
+    return changes
+
+
 class ConnectionPool:
     """The connections of one client, or of the node itself if `client` is None.
 
@@ -166,41 +199,67 @@ class ConnectionPool:
         self.routes = routes
         self.client = client
         self.reads_max = _FIRST_READS_MAX
-        # By shard id: the setup requests, and the connection that was opened with them.
-        self._connections: dict[int, tuple[list[Request], ShardConnection]] = {}
+        self._connections: dict[int, _PooledConnection] = {}  # by shard id
         # By shard id: the client's unrestricted user, if that shard does not know it.
         self._unknown_users: dict[int, bytes] = {}
         self._watch_connection: ShardConnection | None = None
         self._watch_count = 0
 
     def connection_for(
-        self, route: Route, db_index: int, protocol: Protocol, *, needs_user: bool
+        self,
+        route: Route,
+        db_index: int,
+        protocol: Protocol,
+        *,
+        needs_user: bool,
+        must_unwatch: bool,
     ) -> ShardConnection:
-        """Return a connection along a route; reuse the last one if its setup still fits.
+        """Return a connection along a route; reuse the last one if its setup can be made to fit.
 
-        With `needs_user`, the client's user is named even if the shard did not know it before.
+        With `needs_user`, the client's user is named even if the shard did not know it before. With
+        `must_unwatch`, the connection watches no keys.
         """
         shard_id, address = route.shard.shard_id, route.node.inner_address
         if needs_user:
             self._unknown_users.pop(shard_id, None)
-        setup_requests: list[Request] = [CLIENT_ID, (*RAFT_PROXY, b"%d" % route.slots.stop)]
+        node_setup: list[Request] = [CLIENT_ID, (*RAFT_PROXY, b"%d" % route.slots.stop)]
         if self._has_deadlines:
-            setup_requests.append(RAFT_DEADLINE)
-        if protocol != RESP2:
-            setup_requests.append((b"HELLO", b"3"))
-        if db_index:
-            setup_requests.append((b"SELECT", b"%d" % db_index))
-        if (user := self._user_for(shard_id)) is not None:
-            setup_requests.append((b"RAFT", b"AS", user))
-        if shard_id in self._connections:
-            last_setup, connection = self._connections[shard_id]
-            is_usable = connection.address == address and not connection.is_closed
-            if is_usable and last_setup == setup_requests:
-                return connection
-            connection.retire()
-        connection = ShardConnection(self.routes.host, address, shard_id, setup_requests)
-        self._connections[shard_id] = setup_requests, connection
+            node_setup.append(RAFT_DEADLINE)
+        user = self._user_for(shard_id)
+        user_setup: list[Request] = [] if user is None else [(b"RAFT", b"AS", user)]
+        pooled = self._connections.get(shard_id)
+        if (
+            pooled is not None
+            and pooled.connection.address == address
+            and pooled.fixed_setup == node_setup + user_setup
+            and self._try_adapt(pooled, db_index, protocol, must_unwatch=must_unwatch)
+        ):
+            return pooled.connection
+        self.discard(shard_id)
+        # The user comes last, so that it needs no permission for the rest.
+        setup = node_setup + _setup_changes(0, RESP2, db_index, protocol) + user_setup
+        connection = ShardConnection(self.routes.host, address, shard_id, setup)
+        self._connections[shard_id] = _PooledConnection(
+            connection, node_setup + user_setup, db_index, protocol
+        )
         return connection
+
+    def _try_adapt(
+        self, pooled: _PooledConnection, db_index: int, protocol: Protocol, *, must_unwatch: bool
+    ) -> bool:
+        """Bring a connection into the given state; return False if that needs a new one."""
+        changes = _setup_changes(pooled.db_index, pooled.protocol, db_index, protocol)
+        if must_unwatch and pooled.has_watches:
+            changes.append(_UNWATCH)
+        if not changes:
+            return not pooled.connection.is_closed
+        is_allowed = all(self.routes.may_run(self.client, change) for change in changes)
+        if not (is_allowed and pooled.connection.is_idle):
+            return False
+        pooled.connection.change_setup(changes)
+        pooled.db_index, pooled.protocol = db_index, protocol
+        pooled.has_watches = pooled.has_watches and not must_unwatch
+        return True
 
     def _user_for(self, shard_id: int) -> bytes | None:
         """Return the user as whom a shard should run the requests; None for its default user.
@@ -245,7 +304,7 @@ class ConnectionPool:
     def discard(self, shard_id: int) -> None:
         """Stop using the connection to a shard, and close it once its requests have replies."""
         if shard_id in self._connections:
-            self._connections.pop(shard_id)[1].retire()
+            self._connections.pop(shard_id).connection.retire()
 
     def close(self) -> None:
         """Discard all connections."""
@@ -266,13 +325,21 @@ class ConnectionPool:
         """Return whether the client's latest WATCH was sent on this connection."""
         return connection is self._watch_connection
 
-    def begin_watching_on(self, connection: ShardConnection) -> None:
-        """Start a new series of WATCH commands on this connection."""
-        self._watch_connection = connection
-        self._watch_count += 1
+    def on_watch_sent(self, shard_id: int) -> None:
+        """Record a WATCH. It starts a new series, unless it adds to one on the same connection."""
+        pooled = self._connections[shard_id]
+        if not (pooled.has_watches and self.is_watching_on(pooled.connection)):
+            self._watch_connection = pooled.connection
+            self._watch_count += 1
+        pooled.has_watches = True
+
+    def on_exec_sent(self, shard_id: int) -> None:
+        """Record an EXEC, which ends the watches there even if it is rejected."""
+        self._connections[shard_id].has_watches = False
+        self._watch_connection = None
 
     def check_invariants(self) -> None:
         """Assert the invariants of the connections."""
         assert self.reads_max > 0, "a read can always be sent"
-        for _, connection in self._connections.values():
-            connection.check_invariants()
+        for pooled in self._connections.values():
+            pooled.connection.check_invariants()

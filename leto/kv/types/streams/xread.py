@@ -3,8 +3,8 @@
 The module also rewrites a blocking XREAD so that it can be retried.
 """
 
+from collections.abc import Iterator, Mapping
 from itertools import chain, islice
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -29,9 +29,6 @@ from leto.kv.types.streams.value import Stream
 from leto.levels import QUOTED_XREAD_ERRORS_LEVEL
 from leto.resp import NULL_ARRAY, MapReply, Reply, Request, parse_integer
 from leto.steps import ELEMENTS_AT_ONCE, Incremental, Steps, collect
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 command = CommandGroup("stream")
 
@@ -125,6 +122,33 @@ def resolve_last_ids(keyspace: Keyspace, arguments: Request) -> Request:
     return arguments[: -len(ids)] + tuple(ids)
 
 
+def last_entries_request(arguments: Request) -> Request | None:
+    """Build the XREAD that gets the last entry of each stream whose id is `$` or `+`, if any.
+
+    This is for a node that lacks the streams of a valid blocking XREAD, and so cannot use
+    `resolve_last_ids`.
+    """
+    options = XreadOptions()
+    options.read(arguments, is_group=False)
+    keys = [key for key, id_text in options.streams if id_text in {b"$", b"+"}]
+    return (b"XREAD", b"COUNT", b"1", b"STREAMS", *keys, *[b"+"] * len(keys)) if keys else None
+
+
+def resolve_with_last_entries(arguments: Request, last_ids: Mapping[bytes, bytes]) -> Request:
+    """Replace `$` and `+` in a valid XREAD, given the last entry's id of each stream with one."""
+    options, ids = XreadOptions(), list[bytes]()
+    options.read(arguments, is_group=False)
+    for key, id_text in options.streams:
+        last_id = parse_id(last_ids[key]) if key in last_ids else None
+        if id_text not in {b"$", b"+"}:
+            ids.append(id_text)
+        elif last_id is None:
+            ids.append(format_id(FIRST_ID))
+        else:
+            ids.append(format_id(previous_id(last_id) if id_text == b"+" else last_id))
+    return arguments[: -len(ids)] + tuple(ids)
+
+
 @attrs.define
 class XreadOptions:
     """The parsed arguments of XREAD or XREADGROUP."""
@@ -133,6 +157,7 @@ class XreadOptions:
     count: int | None = None  # None means no limit
     # How long the client blocks for new entries: 0 means forever, and None means not at all.
     block_ms: int | None = None
+    block_position: int = 0  # where the request has that number
     group: bytes | None = None
     consumer: bytes = b""
     is_noack: bool = False  # NOACK
@@ -149,6 +174,7 @@ class XreadOptions:
             if option in {b"COUNT", b"BLOCK"} and following:
                 self._read_number(option, following[0])
                 index += 1
+                self.block_position = index if option == b"BLOCK" else self.block_position
             elif option == b"STREAMS" and following:
                 if len(following) % 2:
                     is_quoted = self.command_level >= QUOTED_XREAD_ERRORS_LEVEL

@@ -125,3 +125,19 @@ def test_a_node_whose_disk_hangs_confirms_by_the_deadline(world, nodes):
     world.client(leader).execute("SET a 2")
 
     assert SUBSCRIBED == world.client(follower).execute("SUBSCRIBE news", within_ms=4_100)
+
+
+@pytest.mark.parametrize(
+    "command, reply",
+    [("PUBSUB NUMSUB news", (b"news", 1)), ("EVAL return(redis.call('PUBLISH','news','x')) 0", 1)],
+)
+def test_a_subscription_is_counted_before_its_confirmation(world, nodes, command, reply):
+    leader = nodes[0]
+    subscriber, counter = world.client(leader), world.client(leader)
+
+    leader.receive_together(
+        {subscriber: b"SUBSCRIBE news\r\n", counter: encode_request(command.encode().split())}
+    )
+    world.run(100)
+
+    assert [reply] == counter.received()

@@ -1,0 +1,322 @@
+"""The Pub/Sub messages that this node has yet to relay to one other shard, and their sending.
+
+The queue has a connection of its own to that shard's leader, so gossip never waits behind messages.
+It sends one batch at a time, as a pipeline of `RAFT RELAY`. `relay_receiver` is the other end, and
+explains the protocol. A node of release 0.7 or older does not know `RAFT RELAY FROM`. It replies
+before it commits, and may accept a message after rejecting an earlier one.
+
+A shard is *stalled* if it has accepted nothing for `_STALL_US`. Until then, a full queue holds up
+this shard's writes, and no message is dropped. From then on, writes continue, and the queue drops
+its oldest messages to stay within its limits.
+
+Invariants:
+    1. A message is sent again only if it was rejected, and so were all later ones.
+    2. Each message is acknowledged, or counted as lost.
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final, TypeAlias
+
+from leto.kv.sharding.slots import format_slot_range
+from leto.raft.types import Micros, Term
+from leto.resp import Request
+from leto.server.host.host import Host
+from leto.server.host.timers import Timer
+from leto.server.sharding.connection import RAFT_PROXY, ConnectionFailure, ShardConnection
+from leto.server.sharding.gossip import RemoteShard
+from leto.server.sharding.relay_receiver import RAFT_RELAY, RELAY_END, relay_from_request
+from leto.server.sharding.relay_stats import RelayStats
+
+Message: TypeAlias = tuple[Micros, Request]
+"""The time at which a message was published, and the RAFT RELAY request for it."""
+
+_FULL_BYTES: Final = 2 * 1024 * 1024
+_STALLED_BYTES_MAX: Final = 32 * 1024 * 1024
+_STALLED_AGE_MAX_US: Final = 10_000_000
+_STALL_US: Final = 2_000_000
+_MESSAGE_BYTES: Final = 250  # the memory of a queued message, apart from its channel and its text
+_BATCH_BYTES_MAX: Final = 512 * 1024
+_BATCH_MESSAGES_MAX: Final = 1_000  # a node reads that many requests without replying
+_RESPONSE_TIMEOUT_US: Final = 5_000_000  # longer than the other node's reply deadline
+_RETRY_MIN_US: Final = 5_000
+_POLL_INTERVAL_US: Final = 100_000
+_IDLE_POLL_INTERVAL_US: Final = 500_000
+_FINAL_ERROR_PREFIXES: Final = (b"-UNKNOWN ", b"-ERR ")
+
+
+def _size_of(message: Message) -> int:
+    request = message[1]
+    return _MESSAGE_BYTES + len(request[-2]) + len(request[-1])
+
+
+def _is_rejection(reply: bytes) -> bool:
+    """Return whether a message was not published, but might be if it is sent again."""
+    return reply.startswith(b"-") and not reply.startswith(_FINAL_ERROR_PREFIXES)
+
+
+class RelayQueue:
+    """The messages of one term of this shard for one other shard.
+
+    Args:
+        remote: The other shard, whose leader gossip finds.
+        slots: Its slots. The owner updates them.
+        source: This shard's id, and the term in which this node leads it.
+        on_change: Called when `is_full` may have changed.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        stats: RelayStats,
+        remote: RemoteShard,
+        slots: range,
+        source: tuple[int, Term],
+        on_change: Callable[[], None],
+    ) -> None:
+        self.remote = remote
+        self.slots = slots
+        self.size_bytes = 0  # of the waiting messages, without the batch
+        self.has_successor = False  # a later leader of this shard may be relaying already
+        self._host = host
+        self._turn = host.turn
+        self._stats = stats
+        self._source = source
+        self._on_change = on_change
+        self._waiting: deque[Message] = deque()
+        self._batch: list[Message] = []  # in flight
+        self._waiting_since: Micros | None = None  # for the other shard to accept a message
+        self._connection: ShardConnection | None = None
+        self._connected_slots = slots
+        self._keeps_order = False  # the other node has accepted RAFT RELAY FROM
+        self._sent_at: Micros = 0
+        self._retry_at: Micros = 0
+        self._retry_us = _RETRY_MIN_US
+        # The queues of shards that have split off while the batch was in flight: see `share_with`.
+        self._heirs: list[RelayQueue] = []
+        self.awaits_inheritance = False  # this queue is such an heir
+        self._timer = Timer(host.timers, self._poll)
+        self._timer.set_in(0)
+
+    @property
+    def is_stalled(self) -> bool:
+        """True if the other shard has accepted nothing for a while."""
+        since = self._waiting_since
+        return since is not None and self._turn.now - since >= _STALL_US
+
+    @property
+    def is_full(self) -> bool:
+        """True if this shard's writes must wait for the other shard."""
+        return self.size_bytes >= _FULL_BYTES and not self.is_stalled
+
+    @property
+    def is_empty(self) -> bool:
+        """True if every message has been acknowledged or lost."""
+        return not (self._waiting or self._batch or self.awaits_inheritance)
+
+    def add(self, message: Message) -> None:
+        """Queue a message. It leaves in the next turn, with the others of its log entry."""
+        if not self._waiting:
+            self._timer.set_if_earlier(self._turn.now)
+        if self._waiting_since is None:
+            self._waiting_since = self._turn.now
+        self._waiting.append(message)
+        self.size_bytes += _size_of(message)
+        if self.size_bytes >= _FULL_BYTES:
+            self._drop_if_stalled()
+            self._on_change()
+
+    def share_with(self, heir: "RelayQueue") -> None:
+        """Give a shard that has split off this queue's shard the messages that it has missed.
+
+        The old shard rejects what arrives after its split, so those are the waiting messages and
+        the rejected part of the batch.
+        """
+        for message in self._waiting:
+            heir.add(message)
+        if self._batch:
+            heir.awaits_inheritance = True
+            self._heirs.append(heir)
+
+    def put_back(self, rejected: list[Message]) -> None:
+        """Queue the rejected part of a batch ahead of the waiting messages."""
+        self.awaits_inheritance = False
+        self._waiting.extendleft(reversed(rejected))
+        self.size_bytes += sum(map(_size_of, rejected))
+        if self._waiting:
+            self._waiting_since = self._waiting_since or self._turn.now
+            self._timer.set_if_earlier(self._turn.now)
+
+    def close(self, reason: str) -> None:
+        """End the relay. Any messages that are left are lost, for this reason."""
+        connection, self._connection = self._connection, None
+        if connection is not None and self.is_empty and connection.is_idle and self._keeps_order:
+            connection.send_requests([RELAY_END], _ignore_response)
+            connection.retire()
+            self._host.timers.call_in(_RESPONSE_TIMEOUT_US, partial(connection.fail, reason))
+        elif connection is not None:
+            connection.fail(reason)
+        self._lose(len(self._waiting), reason)
+        self._waiting.clear()
+        self.size_bytes = 0
+        self._timer.close()
+
+    # --- internals ---
+
+    def _poll(self) -> None:
+        """Do whatever is due: time out a request, drop old messages, connect, or send a batch."""
+        connection, now = self._connection, self._turn.now
+        if connection is not None and connection.pending_count:
+            if self._has_timed_out(connection):
+                connection.fail("no answer in time")
+        elif now >= self._retry_at and not self.awaits_inheritance:
+            self._connect_or_send()
+        self._drop_if_stalled()
+        is_searching = self._connection is None and not self.is_empty
+        interval_us = _IDLE_POLL_INTERVAL_US if self.is_empty else _POLL_INTERVAL_US
+        self._timer.set_if_earlier(now + (self._retry_us if is_searching else interval_us))
+        self._on_change()
+
+    def _has_timed_out(self, connection: ShardConnection) -> bool:
+        """Return whether to give up on a request. A shard that reports a backlog gets more time."""
+        leader, now = self.remote.confirmed_leader, self._turn.now
+        if leader is not None and leader.inner_address != connection.address:
+            return now - self._sent_at >= _STALL_US
+        return now - max(self._sent_at, self.remote.busy_at or 0) >= _RESPONSE_TIMEOUT_US
+
+    def _connect_or_send(self) -> None:
+        """Send the next batch if the connection leads to the shard's leader, or else replace it."""
+        connection, leader = self._connection, self.remote.confirmed_leader
+        if connection is None:
+            if leader is None:
+                self._back_off()
+            else:
+                self._connect(leader.inner_address)
+        elif not self._is_usable(connection):
+            self._disconnect()
+        elif self.has_successor and not self._keeps_order:
+            self._lose(len(self._waiting), "this node no longer leads, and that shard is older")
+            self._waiting.clear()
+            self.size_bytes = 0
+        elif self._waiting:
+            self._send_batch(connection)
+        else:
+            connection.probe()  # so that it is neither closed for being idle, nor left half-open
+
+    def _is_usable(self, connection: ShardConnection) -> bool:
+        """Return whether a connection is open, and nothing suggests that it leads elsewhere.
+
+        A node keeps its connections when a split moves it. It would publish this shard's messages
+        in its new shard, which gets its own copies.
+        """
+        leader = self.remote.confirmed_leader
+        nodes = self.remote.shard.nodes if leader is None else (leader,)
+        return (
+            not connection.is_closed
+            and self._connected_slots == self.slots
+            and any(node.inner_address == connection.address for node in nodes)
+        )
+
+    def _connect(self, address: str) -> None:
+        """Connect as a proxy, whose requests a stopping node rejects instead of ignoring."""
+        setup_requests = [(*RAFT_PROXY, b"%d" % self.slots.stop)]
+        connection = ShardConnection(
+            self._host, address, self.remote.shard.shard_id, setup_requests
+        )
+        self._connection, self._connected_slots = connection, self.slots
+        self._sent_at = self._turn.now
+        shard_id, term = self._source
+        connection.send_requests(
+            [relay_from_request(shard_id, term, self.slots.stop)], self._on_registered
+        )
+
+    def _on_registered(self, response: list[bytes] | ConnectionFailure) -> None:
+        if isinstance(response, ConnectionFailure) or _is_rejection(response[0]):
+            self._disconnect()
+        else:
+            self._keeps_order = response[0].startswith(b"+")
+            self._timer.set_if_earlier(self._turn.now)
+
+    def _disconnect(self) -> None:
+        """Close the connection, and have gossip look for the leader before the next attempt."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.fail("the connection is no longer needed")
+            self.remote.confirm_leader_again()
+            self._back_off()
+
+    def _back_off(self) -> None:
+        self._retry_at = self._turn.now + self._retry_us
+        self._retry_us = min(2 * self._retry_us, _POLL_INTERVAL_US)
+        if not self.is_empty:
+            self._timer.set_if_earlier(self._retry_at)
+
+    def _send_batch(self, connection: ShardConnection) -> None:
+        waiting, batch, bytes_left = self._waiting, self._batch, _BATCH_BYTES_MAX
+        while waiting and bytes_left > 0 and len(batch) < _BATCH_MESSAGES_MAX:
+            batch.append(waiting.popleft())
+            bytes_left -= _size_of(batch[-1])
+        self.size_bytes -= _BATCH_BYTES_MAX - bytes_left
+        self._sent_at = self._turn.now
+        connection.send_requests([request for _, request in batch], self._on_response)
+
+    def _on_response(self, response: list[bytes] | ConnectionFailure) -> None:
+        """Count the batch's messages as relayed or lost, or put them back. Then go on."""
+        batch, self._batch = self._batch, []
+        replies = response.replies if isinstance(response, ConnectionFailure) else response
+        final_count = self._count_final(len(batch), replies)
+        relayed_count = sum([reply.startswith(b"+") for reply in replies])
+        self._stats.relayed_count += relayed_count
+        self._lose(final_count - relayed_count, "that shard has not confirmed them")
+        heirs, self._heirs = self._heirs, []
+        for queue in (self, *heirs):
+            queue.put_back(batch[final_count:])
+        if relayed_count:
+            self._waiting_since = self._turn.now if self._waiting else None
+        if relayed_count == len(batch):
+            self._retry_us = _RETRY_MIN_US
+        else:
+            self._disconnect()
+        self._on_change()
+
+    def _count_final(self, sent_count: int, replies: Sequence[bytes]) -> int:
+        """Return how many of the first messages of a batch must not be sent again."""
+        count = len(replies)
+        while count and _is_rejection(replies[count - 1]):
+            count -= 1
+        is_rest_rejected = self._keeps_order and count < len(replies)
+        return count if len(replies) == sent_count or is_rest_rejected else sent_count
+
+    def _drop_if_stalled(self) -> None:
+        """Drop the messages of a stalled shard that are too old, or that use too much memory."""
+        if not self.is_stalled:
+            return
+        waiting, cutoff, count = self._waiting, self._turn.now - _STALLED_AGE_MAX_US, 0
+        while waiting and (self.size_bytes > _STALLED_BYTES_MAX or waiting[0][0] <= cutoff):
+            self.size_bytes -= _size_of(waiting.popleft())
+            count += 1
+        self._lose(count, "that shard does not accept them")
+
+    def _lose(self, count: int, reason: str) -> None:
+        if count:
+            self._stats.on_lost(count, format_slot_range(self.slots), reason)
+
+    def check_invariants(self) -> None:
+        """Assert that no message is forgotten."""
+        assert self._timer.deadline is not None, "the queue is polled"
+        assert bool(self.size_bytes) == bool(self._waiting), "the size is that of the messages"
+        assert self._waiting_since is not None or not self._waiting, "a stall will be noticed"
+        connection = self._connection
+        assert not self._batch or (connection and connection.pending_count), "a batch gets replies"
+        if connection is not None:
+            connection.check_invariants()
+
+
+def relay_message(now: Micros, publish_request: Request) -> Message:
+    """Build the message for a PUBLISH or SPUBLISH that has just been applied."""
+    return now, (*RAFT_RELAY, *publish_request)
+
+
+def _ignore_response(_response: list[bytes] | ConnectionFailure) -> None:
+    pass

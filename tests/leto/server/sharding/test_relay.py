@@ -1,0 +1,283 @@
+"""Pub/Sub messages between shards: bursts, planned stops, splits and faults."""
+
+import pytest
+
+from leto.kv import help_or_error
+from leto.resp import OK, encode_request
+from leto.server import WriteMode
+from leto.server.sharding import relay_queue
+from leto.server.sharding.relay_receiver import RelayReceiver, relay_from_request
+from leto.server.world import Dial, StopRequested
+
+pytestmark = pytest.mark.extended
+
+LOSS = "Pub/Sub messages between shards are lost"
+PADDING = "x" * 100_000  # about 20 such messages fill a queue
+
+
+@pytest.fixture
+def undivided(with_learners):
+    return with_learners(WriteMode.FORWARD, standalone=True)
+
+
+def follower_in(shard):
+    return next(machine for machine in shard if machine.raft.leader != machine.raft.node_id)
+
+
+def subscribe(world, machine, channel="news"):
+    subscriber = world.client(machine)
+    subscriber.execute(f"SUBSCRIBE {channel}")
+    return subscriber
+
+
+def numbers_at(subscriber):
+    return [int(message.rstrip(b"x")) for _, _, message in subscriber.received()]
+
+
+def publish(client, numbers, padding="", channel="news"):
+    """Send messages, without letting any node work on them yet."""
+    client.end.other.receive(
+        b"".join(
+            encode_request(f"PUBLISH {channel} {number}{padding}".encode().split())
+            for number in numbers
+        )
+    )
+
+
+def lost_count(cluster, machine):
+    count = int(cluster.info(machine)["relay_lost_messages"])
+    assert count == sum(fields["messages"] for fields in machine.messages(LOSS)), "each is logged"
+    return count
+
+
+def hold_disks(shard):
+    for machine in shard:
+        machine.holds_disk = True
+
+
+def release_disks(shard):
+    for machine in shard:
+        machine.release_disk()
+
+
+@pytest.mark.parametrize("is_scripted", [False, True])
+def test_a_slow_shard_holds_up_publishers_and_gets_all_their_messages(divided, world, is_scripted):
+    subscriber = subscribe(world, follower_in(divided.new))
+    publisher = world.client(follower_in(divided.old))
+    script = "EVAL redis.call('PUBLISH','news',ARGV[1]..string.rep('x',100000)) 0"
+    hold_disks(divided.new)
+
+    for number in range(60):
+        publisher.send(f"{script} {number}" if is_scripted else f"PUBLISH news {number}{PADDING}")
+        world.run(2)
+    early_count = len(publisher.received())
+    release_disks(divided.new)
+    world.run(500)
+
+    assert early_count < 30
+    assert 60 == early_count + len(publisher.received())
+    assert list(range(60)) == numbers_at(subscriber)
+    assert 0 == lost_count(divided, divided.leader)
+
+
+def test_messages_travel_in_batches(divided, world):
+    subscriber, index = subscribe(world, divided.new_leader), divided.new_leader.raft.commit_index
+
+    publish(world.client(divided.leader), range(500))
+    world.run(100)
+
+    assert list(range(500)) == numbers_at(subscriber)
+    assert divided.new_leader.raft.commit_index - index < 5
+
+
+def test_two_shards_with_full_queues_do_not_wait_for_each_other(divided, world):
+    leaders = divided.leader, divided.new_leader
+    subscribers = [subscribe(world, leaders[1], "up"), subscribe(world, leaders[0], "down")]
+
+    for leader, channel in zip(leaders, ("up", "down"), strict=True):
+        publish(world.client(leader), range(70), PADDING, channel)
+    world.run(200)
+
+    assert [list(range(70))] * 2 == [numbers_at(subscriber) for subscriber in subscribers]
+
+
+@pytest.mark.plain
+def test_a_frozen_shard_delays_publishers_once_and_its_losses_are_counted(
+    divided, world, monkeypatch
+):
+    monkeypatch.setattr(relay_queue, "_STALLED_BYTES_MAX", 3_000_000)
+    leader = divided.leader
+    publisher, started_at = world.client(leader), world.now_us
+    for machine in divided.new:
+        machine.is_frozen = True
+
+    replies = [publisher.execute(f"PUBLISH news {PADDING}") for _ in range(50)]
+    queue_bytes = int(divided.info(leader)["relay_queue_bytes"])
+    world.run(15_000)
+    replies += [publisher.execute(f"PUBLISH news {PADDING}") for _ in range(30)]
+    waited_ms = (world.now_us - started_at) // 1000 - 15_000
+    world.run(15_000)
+
+    assert [0] * 80 == replies
+    assert 1_500 < waited_ms < 2_500
+    assert queue_bytes <= 3_000_000
+    assert 80 == lost_count(divided, leader)
+
+
+@pytest.mark.parametrize("side", ["old", "new"])
+@pytest.mark.parametrize("is_stopped", [False, True], ids=["transfer", "stop"])
+@pytest.mark.parametrize(
+    "event_count", [0, *[pytest.param(n, marks=pytest.mark.thorough) for n in range(4, 40, 4)]]
+)
+def test_a_planned_change_of_a_leader_loses_nothing(divided, world, side, is_stopped, event_count):
+    leader = world.leader(getattr(divided, side))
+    subscriber = subscribe(world, follower_in(divided.new))
+    publisher, operator = world.client(follower_in(divided.old)), world.client(leader)
+
+    for number in range(40):
+        publish(publisher, [number])
+        countdown = iter(range(event_count if number == 10 else 7))
+        world.step_until(lambda countdown=countdown: next(countdown, None) is None)
+        if number == 10 and is_stopped:
+            leader.tell(StopRequested("SIGTERM"))
+        elif number == 10:
+            operator.end.other.receive(b"RAFT TRANSFER\r\n")
+    world.run(2_000)
+
+    assert is_stopped == leader.has_ended
+    assert [0] * 40 == publisher.received()
+    assert list(range(40)) == numbers_at(subscriber)
+    assert not any(each.event.startswith("Pub/Sub") for m in world.machines for each in m.logs)
+
+
+def test_the_next_leader_waits_for_the_backlog_of_one_that_stops(divided, world):
+    leader, subscriber = divided.leader, subscribe(world, divided.new_leader)
+    publisher = world.client(follower_in(divided.old))
+    hold_disks(divided.new)
+    for number in range(10):
+        assert 0 == publisher.execute(f"PUBLISH news {number}")
+
+    leader.ask_to_stop()
+    assert 0 == publisher.execute("PUBLISH news 10")
+    world.run(150)
+    assert not leader.has_ended
+    release_disks(divided.new)
+    world.run(500)
+
+    assert leader.has_ended
+    assert list(range(11)) == numbers_at(subscriber)
+    assert "0" == divided.info(divided.new_leader)["relay_interruptions"]
+
+
+def test_a_leader_that_stops_waits_only_briefly_for_a_dead_shard(divided, world):
+    leader = divided.leader
+    for machine in divided.new:
+        machine.kill()
+    divided.execute(leader, "PUBLISH news 1")
+
+    leader.ask_to_stop()
+    world.run(2_100)
+
+    assert leader.has_ended
+    assert [1] == [fields["messages"] for fields in leader.messages(LOSS)]
+
+
+def test_the_other_shard_reports_that_a_publishing_leader_has_crashed(divided, world):
+    subscriber = subscribe(world, divided.new_leader)
+    publisher = world.client(follower_in(divided.old))
+    publisher.execute("PUBLISH news 1")
+    world.run(10)
+
+    divided.leader.kill()
+    publisher.execute("PUBLISH news 2")
+    world.run(500)
+
+    assert [1, 2] == numbers_at(subscriber)
+    assert "1" == divided.info(divided.new_leader)["relay_interruptions"]
+
+
+def test_a_message_with_an_unknown_outcome_is_not_sent_again(divided, world):
+    leader, subscriber = divided.new_leader, subscribe(world, follower_in(divided.new))
+    leader.holds_disk = True
+    divided.execute(divided.leader, "PUBLISH news 1")
+    world.run(10)
+
+    leader.kill()
+    divided.execute(divided.leader, "PUBLISH news 2")
+    world.run(2_000)
+
+    assert [1, 2] == numbers_at(subscriber)
+    assert 1 == lost_count(divided, divided.leader)
+
+
+def test_a_rejected_message_is_sent_again_in_its_place(divided, world):
+    subscriber = subscribe(world, divided.new_leader)
+    divided.new_leader.log.admission.on_stall()  # it rejects writes for a moment
+
+    for number in range(30):
+        divided.execute(divided.leader, f"PUBLISH news {number}")
+        world.run(10)
+    world.run(500)
+
+    assert list(range(30)) == numbers_at(subscriber)
+
+
+def test_a_replaced_leader_cannot_relay_after_its_successor(divided, world):
+    shard_id = divided.leader.consensus.identity.cluster_id
+    earlier_term = divided.leader.raft.current_term - 1
+    former_leader = world.client(divided.new_leader)
+
+    former_leader.send_raw(encode_request(relay_from_request(shard_id, earlier_term, 16_384)))
+
+    assert former_leader.received()[0].message.startswith("CLUSTERDOWN another connection")
+    assert former_leader.is_closed
+
+
+def test_a_malformed_request_gets_an_error(divided):
+    for arguments in "", " END", " FROM", " FROM x y z", " FROM 1 2 3 4", " A B C":
+        assert divided.execute(divided.new_leader, f"RAFT RELAY{arguments}").message
+
+
+def test_both_halves_of_a_shard_that_splits_get_every_message(divided, world):
+    owner = divided.new_leader
+    moving = follower_in(divided.new)
+    assert OK == divided.execute(owner, f"RAFT ROLE {moving.name} LEARNER")
+    subscribers = [subscribe(world, owner), subscribe(world, moving)]
+    publisher = world.client(divided.leader)
+
+    world.client(owner).send(f"RAFT SPLIT 12000 {moving.name}")
+    for number in range(150):
+        publisher.execute(f"PUBLISH news {number}")
+        world.run(9)
+    world.run(1_000)
+
+    assert "3" == divided.info(divided.leader)["groups"]
+    assert [list(range(150))] * 2 == [numbers_at(subscriber) for subscriber in subscribers]
+
+
+@pytest.mark.plain
+def test_a_shard_of_an_older_release_gets_all_messages(undivided, world, monkeypatch):
+    def reject_stream(_receiver, connection, request):
+        connection.reply(help_or_error(request))
+
+    monkeypatch.setattr(RelayReceiver, "_begin", reject_stream)
+    undivided.divide()
+    subscriber = subscribe(world, follower_in(undivided.new))
+
+    publish(world.client(undivided.leader), range(1_500))
+    world.run(100)
+
+    assert list(range(1_500)) == numbers_at(subscriber)
+
+
+def test_messages_for_a_shard_that_is_down_do_not_each_cause_a_dial(world, divided):
+    for machine in divided.new:
+        machine.kill()
+    world.run(3_000)
+    publisher = world.client(divided.leader)
+    divided.leader.orders.clear()
+
+    for _ in range(20):
+        publisher.execute("PUBLISH news text")
+
+    assert sum(isinstance(action, Dial) for action in divided.leader.orders) < 5
