@@ -1,12 +1,14 @@
 """`leto import --follow`: a cluster takes over from a real redis-server that goes on."""
 
 import random
+import signal
 import time
 from threading import Event, Thread
 
 import pytest
 import redis
 
+from leto_adapters.processes import wait_until
 from tests.support.real_nodes import start
 from tests.support.redis_source import contents, fill, followed, read_until
 
@@ -102,3 +104,22 @@ def test_keys_are_copied_one_by_one_where_nobody_may_follow(source, new_node):
     assert "does not allow replication (ERR unknown command 'PSYNC'" in told
     assert "12 keys read, 0 missing" in result
     assert contents(source) == contents(redis.Redis(port=node.port))
+
+
+@pytest.mark.parametrize("number, exit_code", [(signal.SIGINT, 1), (signal.SIGTERM, 143)])
+def test_keys_expire_again_after_an_import_is_cancelled(source, new_node, number, exit_code):
+    node = new_node("id1")
+    start(node)
+    # The import would inherit an ignored SIGINT, as a background job of a shell has it.
+    previous_handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+
+    with followed(source.connection_pool.connection_kwargs["port"], node) as importer:
+        signal.signal(signal.SIGINT, previous_handler)
+        read_until(importer, "now replicating new writes")
+        assert b"paused expiry" in node.execute("INFO", "health")
+        importer.send_signal(number)
+        assert exit_code == importer.wait(60)
+
+    node.execute("SET", "lock", "1", "PX", "1")
+    assert wait_until(lambda: node.execute("EXISTS", "lock") == 0, timeout_s=30)
+    assert b"paused expiry" not in node.execute("INFO", "health")

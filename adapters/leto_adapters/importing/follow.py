@@ -24,7 +24,7 @@ from leto_adapters.importing.servers import Layout, Master, Server, fetch_layout
 from leto_adapters.importing.settings import copy_settings
 from leto_adapters.importing.source import SourceServer
 from leto_adapters.importing.spool import FullResyncNeeded
-from leto_adapters.importing.target import EXPIRY_PAUSE_MS, Target
+from leto_adapters.importing.target import Target
 from leto_adapters.importing.users import copy_users
 
 LAG_REPORT_INTERVAL_S: Final = 30.0  # when stderr is not a terminal
@@ -114,9 +114,7 @@ class LiveImport:
                 )
                 self._sources.append(exit_stack.enter_context(closing(source)))
                 source.link.start()
-            error_reply = self._target.configure("HOLDEXPIRY", str(EXPIRY_PAUSE_MS))
-            if error_reply is not None:
-                raise Failed(f"the cluster cannot pause key expiry: {error_reply.message}")
+            self._target.begin_expiry_pause()
             while True:
                 try:
                     self._copy_initial_data()
@@ -325,7 +323,6 @@ class LiveImport:
         self._copy_writes_until(end_offsets, masters)
         self._check_losses_are_accepted()
         self._target.resume_expiry()
-        self._target.flush()
         if not all(master.rejects_writes or master.is_paused for master in masters):
             raise _SwitchAborted(
                 f"the pause of {self._pause_s} s ended too early: use a longer --pause"

@@ -137,6 +137,15 @@ class ShardWriter:
                 self._reconnect_to_leader()
         raise Failed(f"no leader of the slots {self._slots} was found: {last_error}")
 
+    def execute_last(self, *args: str | bytes) -> None:
+        """Send one more command after `close`, in a single attempt; raise `Failed` if that fails.
+
+        The session is closed first, so that no write which is still in flight can follow it.
+        """
+        with self._find_leader() as client:
+            client.execute("SESSION", "CLOSE", str(self._session))
+            client.execute_checked(*args)
+
     def flush(self) -> None:
         """Send the current batch, and wait until all batches have been applied."""
         if self._batch.requests:

@@ -1,7 +1,10 @@
 """INFO's fields about keys and values. `leto.server.admin.info` provides the other fields."""
 
+from collections.abc import Iterator
+
 from leto.kv import KeyValueMachine
 from leto.kv.storage.databases import SCRIPTS_DB
+from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.store_status import InfoFields
 from leto.server.keys.blocked_clients import BlockedClients
 from leto.server.keys.tracking import ClientTracking
@@ -53,6 +56,17 @@ class KeyspaceInfo:
                     if keyspace.key_count:
                         expires = f"expires={keyspace.expiring_count},avg_ttl=0,subexpiry={keyspace.keys_with_expiring_elements_count}"
                         yield f"db{db_index}", f"keys={keyspace.key_count},{expires}"
+
+    def conditions(self, unix_ms: int) -> Iterator[Condition]:
+        """Yield a warning while HOLDEXPIRY keeps keys from expiring."""
+        remaining_ms = self._machine.keyspace(0).expiry_paused_until_ms - unix_ms
+        if remaining_ms > 0:
+            yield Condition(
+                "expiry_paused",
+                Severity.WARNING,
+                f"no key expires for the next {-(-remaining_ms // 1000)} s, because leto import has"
+                " paused expiry: if no import is running, send HOLDEXPIRY 0",
+            )
 
     @property
     def _expired_field_count(self) -> int:
