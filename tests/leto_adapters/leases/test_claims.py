@@ -1,0 +1,144 @@
+"""Turns of a lock and retries of a job, with both libraries, on simulated hosts."""
+
+import asyncio
+import socket
+import time
+from collections import Counter as Tally
+from contextlib import suppress
+from itertools import pairwise
+
+import pytest
+
+from leto_adapters.replicated import LeaseUnavailable
+from tests.support.leases import CLIENT, OBJECT, wait_for
+
+pytestmark = [
+    pytest.mark.extended,
+    pytest.mark.parametrize("library", [OBJECT, CLIENT], ids=["object", "client"]),
+]
+
+
+def run(library, test):
+    return library.new_world(seed=1, stalls=False, long_delays=False).run(test)
+
+
+def start_all(world, library, *programs):
+    """Let the hosts call their programs with the library's objects, within 0.1 s of each other."""
+    started = []
+
+    async def main(program):
+        async with library.open() as (app, counter, queue):
+            await counter.add()
+            while await counter.add(0) < 3:  # noqa: ASYNC110 - a client cannot wait for a change
+                await asyncio.sleep(0.1)
+            started.append(None)
+            await program(app, counter, queue)
+            await asyncio.Event().wait()
+
+    for host, program in zip(world.hosts, programs, strict=True):
+        host.start(main, program)
+    wait_for(lambda: len(started) == 3, "a host does not start", interval_s=0.01)
+
+
+async def idle(*_objects):
+    pass
+
+
+@pytest.mark.parametrize("count", [24, pytest.param(300, marks=pytest.mark.thorough)])
+def test_hosts_that_contend_for_a_lock_take_turns(library, count):
+    turns = []
+
+    async def contend(app, _counter, _queue):
+        while True:
+            async with app.lock("stock"):
+                turns.append(socket.gethostname())
+                await asyncio.sleep(0.01)
+
+    def test(w):
+        start_all(w, library, contend, contend, contend)
+        first = len(turns)
+        wait_for(lambda: len(turns) >= first + count, "the lock is stuck", interval_s=0.01)
+        return Tally(turns[first : first + count])
+
+    shares = run(library, test)
+
+    assert min(shares[host] for host in ("n1", "n2", "n3")) >= count / 5
+
+
+def test_a_dead_waiter_delays_the_others_only_briefly(library):
+    events = []
+
+    async def hold(app, _counter, _queue):
+        async with app.lock("stock", ttl_s=3_600):
+            events.append("held")
+            await asyncio.sleep(1.5)
+
+    async def wait(app, _counter, _queue):
+        await asyncio.sleep(0.5)
+        async with app.lock("stock", ttl_s=3_600):
+            events.append("the dead host holds it")
+
+    async def try_and_wait(app, _counter, _queue):
+        await asyncio.sleep(1)
+        for timeout_s in (0, 10, 0):
+            try:
+                async with app.lock("stock", timeout_s=timeout_s):
+                    events.append("acquired")
+            except LeaseUnavailable:
+                events.append("unavailable")
+
+    def test(w):
+        start_all(w, library, hold, wait, try_and_wait)
+        wait_for(lambda: "unavailable" in events, "one try does not end")
+        w.hosts[1].kill()
+        wait_for(lambda: len(events) == 4, "a wait does not end")
+
+    run(library, test)
+
+    assert ["held", "unavailable", "acquired", "acquired"] == events
+
+
+def test_a_failing_job_lets_later_jobs_run_and_is_retried_less_and_less(library):
+    attempts = []
+
+    async def work(_app, _counter, queue):
+        for item in ("1", "two", "3", "4"):
+            await queue.put(item)
+        while True:
+            with suppress(ValueError):
+                async with queue.job() as job:
+                    attempts.append((job.item, time.monotonic()))
+                    int(job.item)
+
+    def test(w):
+        start_all(w, library, work, idle, idle)
+        wait_for(lambda: len(attempts) >= 8, "the job is not retried")
+
+    run(library, test)
+
+    assert ["1", "two", "two", "3", "4", "two", "two", "two"] == [item for item, _ in attempts]
+    times_s = [time_s for item, time_s in attempts if item == "two"]
+    assert pytest.approx([0, 0.5, 1, 2], abs=0.2) == [b - a for a, b in pairwise(times_s)]
+
+
+def test_an_idle_worker_gets_the_job_of_a_dead_one_that_it_never_saw_waiting(library):
+    workers = []
+
+    async def work(_app, _counter, queue):
+        async with queue.job(ttl_s=1):
+            workers.append(socket.gethostname())
+            await asyncio.Event().wait()
+
+    async def put_and_work(app, counter, queue):
+        await asyncio.sleep(0.5)
+        await asyncio.gather(queue.put("mail"), work(app, counter, queue))
+
+    def test(w):
+        start_all(w, library, put_and_work, work, idle)
+        wait_for(lambda: workers, "no worker gets the job")
+        w.host(workers[0]).kill()
+        wait_for(lambda: len(workers) == 2, "the job is stranded", within_s=10)
+
+    run(library, test)
+
+    assert ["n1", "n2"] == workers

@@ -1,0 +1,152 @@
+"""Ctrl-C, alarms and `close` in real processes, with both libraries."""
+
+import signal
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import pytest
+
+from tests.support.real_nodes import free_ports, start
+
+pytestmark = pytest.mark.extended
+
+OBJECT = """
+from leto_adapters.replicated import Machine, Queue, replicate_blocking
+
+class App(Machine, effects=True):
+    jobs: Queue[str]
+
+@contextmanager
+def opened():
+    with replicate_blocking(App(), name="a", directory="a", address="127.0.0.1:{port}") as app:
+        yield app, app.jobs
+"""
+CLIENT = """
+from leto_adapters.client import connect_blocking
+
+@contextmanager
+def opened():
+    with connect_blocking("127.0.0.1:{port}") as cluster:
+        yield cluster, cluster.queue("jobs", str)
+"""
+IMPORTS = """
+import signal, threading, time
+from contextlib import contextmanager, suppress
+"""
+
+CTRL_C = """
+try:
+    with opened() as (app, jobs):
+        jobs.put("mail")
+        with app.lead("interrupted", ttl_s=3600), jobs.job(ttl_s=3600):
+            print("working", flush=True)
+            time.sleep(3600)
+except KeyboardInterrupt:
+    with opened() as (app, jobs), app.lead("interrupted"), jobs.job() as job:
+        print(job.item)
+"""
+CLOSE = """
+def wait(context):
+    try:
+        with context:
+            pass
+    except Exception as error:
+        errors.append(str(error))
+
+def hold(context, work):
+    with context:
+        entered.wait()
+        work()
+
+errors, entered, closed = [], threading.Barrier(3), threading.Event()
+with opened() as (app, jobs):
+    busy, attentive = app.lead("busy", ttl_s=3600), app.lead("attentive", ttl_s=3600)
+    threads = [
+        threading.Thread(target=hold, args=[busy, closed.wait]),
+        threading.Thread(target=hold, args=[attentive, attentive.wait_until_lost]),
+    ]
+    for thread in threads:
+        thread.start()
+    entered.wait()
+    for context in (busy, *(jobs.job() for _ in range(8))):
+        threads.append(threading.Thread(target=wait, args=[context]))
+        threads[-1].start()
+    time.sleep(0.2)
+closed.set()
+for thread in threads:
+    thread.join()
+print(sum("closed" in error for error in errors), "waits have ended")
+with opened() as (app, jobs), app.lead("attentive"):
+    print("the busy thread's lease is kept:", app.leader("busy") is not None)
+"""
+ALARM = """
+def give_up(*_):
+    raise TimeoutError
+
+def hold():
+    with app.lock("stock", ttl_s=3600):
+        entered.set()
+        gave_up.wait()
+
+entered, gave_up = threading.Event(), threading.Event()
+with opened() as (app, jobs):
+    threading.Thread(target=hold).start()
+    entered.wait()
+    signal.signal(signal.SIGALRM, give_up)
+    with suppress(TimeoutError):
+        signal.setitimer(signal.ITIMER_REAL, 0.2)
+        with app.lock("stock", ttl_s=3600):
+            print("two holders")
+    gave_up.set()
+    with app.lock("stock"):
+        print("the lock is free")
+"""
+
+
+@pytest.fixture(scope="module")
+def server(new_node):
+    start(node := new_node("id1"))
+    return node
+
+
+@pytest.fixture(params=["object", "client"])
+def running(request, tmp_path):
+    """Return a context manager that runs a program with one of the libraries."""
+    if request.param == "object":
+        library = OBJECT.format(port=free_ports(1)[0])
+    else:
+        library = CLIENT.format(port=request.getfixturevalue("server").port)
+
+    @contextmanager
+    def run(program):
+        command = [sys.executable, "-c", IMPORTS + library + program]
+        with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                yield process
+                assert 0 == process.wait()
+            finally:
+                process.kill()
+
+    return run
+
+
+def test_ctrl_c_in_a_block_releases_its_leases(running):
+    with running(CTRL_C) as process:
+        assert "working\n" == process.stdout.readline()
+
+        process.send_signal(signal.SIGINT)
+
+        assert "mail\n" == process.stdout.read()
+
+
+def test_closing_ends_each_thread_and_hands_on_no_lease_that_is_in_use(running):
+    with running(CLOSE) as process:
+        lines = process.stdout.read().splitlines()
+
+    assert ["9 waits have ended", "the busy thread's lease is kept: True"] == lines
+
+
+def test_a_wait_that_an_alarm_has_ended_does_not_take_the_lock_later(running):
+    with running(ALARM) as process:
+        assert "the lock is free\n" == process.stdout.read()
