@@ -29,7 +29,7 @@ if is_taken or redis.call('EXISTS', KEYS[3]) == 1 then"""
     if place < own then ahead = ahead + 1 end
   end
   if ahead > 0 then
-    redis.call('HSET', KEYS[3], id, string.format('%.0f %.0f', own, now + ARGV[5]))
+    redis.pcall('HSET', KEYS[3], id, string.format('%.0f %.0f', own, now + ARGV[5]))
     redis.call('PEXPIRE', KEYS[3], ARGV[6])
     return {0, ahead}
   end
@@ -50,7 +50,8 @@ return {tonumber(token), 0}
 KEYS are the lock, its token counter and its line: a hash with each waiter's place and the time at
 which that expires. ARGV is the holder id, the lock's TTL in milliseconds, the holder's name, the
 lowest token that it may get, the TTL of its place and that of the line. The result is `{token, 0}`,
-or `{0, the number of clients ahead}`, which includes the holder.
+or `{0, the number of clients ahead}`, which includes the holder. While memory is full, a client
+waits without a place.
 """
 
 RENEW_LOCK: Final = """

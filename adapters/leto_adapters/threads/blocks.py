@@ -11,7 +11,9 @@ Invariants:
 
 import asyncio
 import contextlib
+import copy
 import math
+import os
 import threading
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
@@ -31,8 +33,13 @@ _OPEN_BLOCKS = ContextVar[tuple["Block[Any]", ...]]("leto_open_blocks", default=
 def check_own_leases() -> None:
     """Raise `LeaseLost` if the calling thread is in a block whose lease is lost."""
     for block in _OPEN_BLOCKS.get():
-        if block.is_own and not block.has_left:
+        if block.is_own and block.holds_leases:
             block.check_leases()
+
+
+def _forget_left_blocks() -> None:
+    if blocks := _OPEN_BLOCKS.get():
+        _OPEN_BLOCKS.set(tuple(block for block in blocks if not block.has_left))
 
 
 class Block(Generic[ResultT]):
@@ -44,17 +51,18 @@ class Block(Generic[ResultT]):
     Attributes:
         has_left: Whether the thread has left the block, or has stopped waiting to enter it.
         leases: The leases that the context holds.
-        task: The task that is executing `run`.
+        task: The task that executes `run`, once the loop has created it.
     """
 
     def __init__(
         self, context: AbstractAsyncContextManager[ResultT], loop: asyncio.AbstractEventLoop
     ) -> None:
+        _forget_left_blocks()  # the task copies the context, so each block would keep the last one
         self.has_left = False
         self.leases: tuple[Lease[Any], ...] = ()
         self.task: asyncio.Task[Any] | None = None
         self._context, self._loop = context, loop
-        self._thread_id = threading.get_ident()
+        self._process_id, self._thread_id = os.getpid(), threading.get_ident()
         self._entered = Future[ResultT]()
         self._exited = Future[BaseException | None]()  # with the error from `__aexit__`
         self._should_end = threading.Event()
@@ -63,8 +71,13 @@ class Block(Generic[ResultT]):
 
     @property
     def is_own(self) -> bool:
-        """True in the thread that has entered the block."""
-        return threading.get_ident() == self._thread_id
+        """True in the thread that has entered the block, but not in its copy after a fork."""
+        return threading.get_ident() == self._thread_id and os.getpid() == self._process_id
+
+    @property
+    def holds_leases(self) -> bool:
+        """True while the thread is in a block that has leases, even lost ones."""
+        return bool(self.leases) and not self.has_left
 
     @property
     def is_held(self) -> bool:
@@ -91,7 +104,7 @@ class Block(Generic[ResultT]):
         """Return the context's value, or raise the error with which entering it has failed."""
         value = self._entered.result()
         if self.leases:
-            _OPEN_BLOCKS.set((*(block for block in _OPEN_BLOCKS.get() if not block.has_left), self))
+            _OPEN_BLOCKS.set((*_OPEN_BLOCKS.get(), self))
         return value
 
     def leave(self, error: BaseException | None) -> None:
@@ -104,6 +117,8 @@ class Block(Generic[ResultT]):
 
     def wait_until_exited(self, error: BaseException | None) -> None:
         """Wait for the task after `leave(error)`, and raise any new error from the context."""
+        if os.getpid() != self._process_id:  # a forked child has no event loop
+            return
         exit_error = self._exited.result()
         is_interrupted = not (error is None or isinstance(error, Exception))
         if exit_error is not None and exit_error is not error and not is_interrupted:
@@ -118,14 +133,13 @@ class Block(Generic[ResultT]):
 
         One task does both, because `asyncio.timeout` and task groups require that.
         """
-        self.task = asyncio.current_task()
-        assert self.task is not None, "a coroutine runs in a task"
+        assert self.task is not None, "this coroutine runs in that task"
         if self._may_exit.is_set():
             return
         try:
             value = await self._context.__aenter__()
         except (Exception, SystemExit) as error:  # noqa: BLE001 - it is the thread's
-            self.on_task_ended(error)
+            self._fail_entry(error)
             return
         self.leases = leases_of(self.task)
         if not self._may_exit.is_set():  # the context may have swallowed the cancellation
@@ -147,12 +161,16 @@ class Block(Generic[ResultT]):
                 lease.abandon()
             self._exit_with(asyncio.CancelledError())
 
-    def on_task_ended(self, error: BaseException) -> None:
-        """Wake the thread, whatever it waits for. It raises `error` if it has not entered yet."""
-        if not (self._entered.done() or self.has_left):
-            self._entered.set_exception(error)
+    def on_task_ended(self, closed_error: Exception) -> None:
+        """Wake the thread, whatever it waits for. If it has not entered, it raises the error."""
+        if not self._entered.done():
+            self._fail_entry(copy.copy(closed_error))
         if not self._exited.done():
             self._exited.set_result(None)
+
+    def _fail_entry(self, error: BaseException) -> None:
+        if not self.has_left:  # otherwise nobody would read it
+            self._entered.set_exception(error)
 
     def _exit_with(self, error: BaseException | None) -> None:
         if self._may_exit.is_set():

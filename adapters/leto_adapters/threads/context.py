@@ -53,6 +53,8 @@ class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
 
     def __enter__(self) -> ResultT:
         """Enter the async context on the loop, and block until that succeeds or fails."""
+        self._loop.check_open()
+        check_own_leases()
         block = self._loop.new_block(self._context)
         try:
             self._loop.start(block)

@@ -11,7 +11,7 @@ import concurrent.futures
 import copy
 import threading
 from collections.abc import Coroutine
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, ExitStack
 from typing import Any, Final, TypeVar
 
 from leto.server.program import Refused
@@ -33,10 +33,12 @@ class LoopThread:
     def __init__(self, closed_error: Exception) -> None:
         self._closed_error = closed_error
         self._is_open = True
-        # Both are reentrant, because a signal handler may call `close`.
-        self._submit_lock, self._close_lock = threading.RLock(), threading.RLock()
-        self._calls: dict[concurrent.futures.Future[Any], None] = {}  # those without an answer
-        self._blocks: dict[Block[Any], None] = {}  # those whose task has not ended
+        self._has_stopped = False
+        self._close_lock = threading.RLock()  # reentrant, because a signal handler may call `close`
+        # What threads wait for. Each adds its entry before it reads one of the two flags, and
+        # `close` sets the flag before it reads the entries. A lock would slow concurrent calls.
+        self._calls: dict[concurrent.futures.Future[Any], None] = {}
+        self._blocks: dict[Block[Any], None] = {}
         self._resource: Block[Any] | None = None
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="leto", daemon=True)
@@ -63,12 +65,24 @@ class LoopThread:
         Raises:
             LeaseLost: This thread is in a block whose lease is lost. The coroutine has not started.
         """
-        call = self._submit(coroutine)
         try:
+            self.check_open()
+            check_own_leases()
+            call = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+        except Exception:
+            coroutine.close()
+            self.check_open()  # the loop may just have been closed
+            raise
+        try:
+            self._calls[call] = None
+            if self._has_stopped:
+                call.cancel()
             return call.result()
         except concurrent.futures.CancelledError:
             self.check_open()
             raise
+        finally:
+            self._calls.pop(call, None)
 
     def new_block(self, context: AbstractAsyncContextManager[ResultT]) -> Block[ResultT]:
         """Return a block of the calling thread, which `start` then enters."""
@@ -76,51 +90,39 @@ class LoopThread:
 
     def start(self, block: Block[Any]) -> None:
         """Start the task of a block."""
-
-        def on_task_ended(_call: object) -> None:
-            self._blocks.pop(block, None)
-            block.on_task_ended(copy.copy(self._closed_error))
-
         if not self._thread.is_alive():
             self.check_open()
             raise Refused("the object belongs to the parent process: create it after the fork")
-        with self._submit_lock:
-            call = self._submit(block.run(), is_exempt=block is self._resource)
-            self._blocks[block] = None
-            call.add_done_callback(on_task_ended)
+        self._blocks[block] = None
+        try:
+            self.check_open()
+            self._loop.call_soon_threadsafe(self._start_task, block)
+        except Exception:
+            self._blocks.pop(block, None)
+            self.check_open()  # the loop may just have been closed
+            raise
 
     def close(self) -> None:
         """End the threads' blocks, exit the resource and stop the loop, unless that has begun."""
         with self._close_lock:
-            with self._submit_lock:
-                was_open, self._is_open = self._is_open, False
-                blocks = [block for block in list(self._blocks) if block is not self._resource]
+            was_open, self._is_open = self._is_open, False
             if not (was_open and self._thread.is_alive()):
                 return
-            awaited = [block for block in blocks if block.has_left or not block.is_own]
-            try:
+            blocks = [block for block in list(self._blocks) if block is not self._resource]
+            # This thread cannot leave a block while it waits here.
+            awaited = [block for block in blocks if not (block.is_own and block.holds_leases)]
+            with ExitStack() as later_steps:  # they also run after a second Ctrl-C
+                later_steps.callback(self._stop)
+                later_steps.callback(self._exit_resource)
                 self._wait_for(_end_blocks(blocks, awaited))
-            finally:
-                try:
-                    self._exit_resource()
-                finally:
-                    self._stop()
 
-    def _submit(
-        self, coroutine: Coroutine[Any, Any, ResultT], *, is_exempt: bool = False
-    ) -> concurrent.futures.Future[ResultT]:
-        with self._submit_lock:
-            try:
-                self.check_open()
-                if not is_exempt:
-                    check_own_leases()
-            except BaseException:
-                coroutine.close()
-                raise
-            call = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
-            self._calls[call] = None
-            call.add_done_callback(self._calls.pop)
-        return call
+    def _start_task(self, block: Block[Any]) -> None:
+        block.task = self._loop.create_task(block.run())
+        block.task.add_done_callback(lambda _task: self._on_task_ended(block))
+
+    def _on_task_ended(self, block: Block[Any]) -> None:
+        self._blocks.pop(block, None)
+        block.on_task_ended(self._closed_error)
 
     def _wait_for(self, step: Coroutine[Any, Any, None]) -> None:
         asyncio.run_coroutine_threadsafe(step, self._loop).result()
@@ -136,8 +138,12 @@ class LoopThread:
         finally:
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
-            for call in list(self._calls):  # their tasks have ignored the cancellation
+            self._has_stopped = True
+            # These have come too late, or their tasks have ignored the cancellation.
+            for call in list(self._calls):
                 call.cancel()
+            for block in list(self._blocks):
+                self._on_task_ended(block)
             self._loop.close()
 
 

@@ -2,15 +2,17 @@
 
 import asyncio
 import contextvars
+import gc
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
 
 import pytest
 
 from leto_adapters.leases import LeaseLost
-from leto_adapters.threads import BlockingProxy, LoopThread
+from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 from tests.support.leases import FakeStore, in_virtual_time
 
 NEVER_S = 1_000
@@ -189,6 +191,20 @@ def test_closing_answers_each_thread_that_waits():
 
         assert [ConnectionError] * 4 == [type(waiter.exception()) for waiter in waiters]
         assert "NOT_STARTED" in store.requests
+
+
+@in_virtual_time
+def test_a_thread_does_not_keep_the_blocks_that_it_has_left():
+    with opened() as (store, proxy, loop, _):
+        context = store.lock()
+        hold(BlockingContext(context, loop))
+        context = weakref.ref(context)
+
+        for _ in range(3):
+            hold(proxy.lock())
+        gc.collect()
+
+        assert context() is None
 
 
 @in_virtual_time

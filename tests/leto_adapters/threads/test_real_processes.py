@@ -1,4 +1,4 @@
-"""Ctrl-C, alarms and `close` in real processes, with both libraries."""
+"""Ctrl-C, alarms, forks and `close` in real processes, with both libraries."""
 
 import signal
 import subprocess
@@ -31,7 +31,7 @@ def opened():
         yield cluster, cluster.queue("jobs", str)
 """
 IMPORTS = """
-import signal, threading, time
+import os, signal, sys, threading, time
 from contextlib import contextmanager, suppress
 """
 
@@ -102,6 +102,16 @@ with opened() as (app, jobs):
     with app.lock("stock"):
         print("the lock is free")
 """
+FORK = """
+with opened() as (app, jobs), (lock := app.lock("forked", ttl_s=2)):
+    if not (child := os.fork()):
+        lock.wait_until_lost()  # only the parent's copy is renewed
+        with opened() as (_, own_jobs):
+            own_jobs.length()
+        sys.exit(7)
+    print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
+    os._exit(0)
+"""
 
 
 @pytest.fixture(scope="module")
@@ -150,3 +160,9 @@ def test_closing_ends_each_thread_and_hands_on_no_lease_that_is_in_use(running):
 def test_a_wait_that_an_alarm_has_ended_does_not_take_the_lock_later(running):
     with running(ALARM) as process:
         assert "the lock is free\n" == process.stdout.read()
+
+
+@pytest.mark.parametrize("running", ["client"], indirect=True)
+def test_a_child_that_is_forked_in_a_block_can_connect_and_exit(running):
+    with running(FORK) as process:
+        assert "7\n" == process.stdout.read()
