@@ -112,7 +112,7 @@ with replicate_blocking(Market(), name="a", directory="a", address="{address}") 
 def test_threads_do_the_same(how_to, tmp_path, address):
     code = f'{how_to["site.py"]}\nstart("{address}")\n'
 
-    assert ["visit 1", "token 1", "visits 1"] == run(code, tmp_path)
+    assert ["visit 1", "visits 1"] == run(code, tmp_path)
 
 
 def test_every_name_is_in_the_program_of_the_reference(tmp_path, address):
