@@ -51,9 +51,15 @@ def function_address(name: str) -> int:
     return _addresses()[name]
 
 
+def default_vfs() -> "Vfs":
+    """Return the VFS with which `sqlite3` opens files now. It raises as `function_address` does."""
+    vfs: Vfs = _FIND_VFS(function_address("vfs_find"))(None).contents
+    return vfs
+
+
 def default_vfs_name() -> str:
-    """Return the name of the VFS with which `sqlite3` opens files now."""
-    name: bytes = _FIND_VFS(function_address("vfs_find"))(None).contents.name
+    """Return the name of `default_vfs`."""
+    name: bytes = default_vfs().name
     return name.decode()
 
 
@@ -132,18 +138,25 @@ def addresses_from_extension(extension: Path) -> dict[str, int]:
     return {name: table[position] or 0 for name, position in positions.items()}
 
 
-class _VfsStart(ctypes.Structure):
-    """The structure `sqlite3_vfs`, with only its name spelled out."""
+class Vfs(ctypes.Structure):
+    """The structure `sqlite3_vfs`, with only the fields spelled out that Leto uses."""
 
     _fields_ = (
-        ("numbers", ctypes.c_int * 3),
+        ("version", ctypes.c_int),
+        ("file_bytes", ctypes.c_int),
+        ("path_bytes_max", ctypes.c_int),
         ("next", ctypes.c_void_p),
         ("name", ctypes.c_char_p),
-        ("data_and_methods", ctypes.c_void_p * 17),
+        ("data", ctypes.c_void_p),
+        (
+            "open",
+            ctypes.CFUNCTYPE(ctypes.c_int, *[ctypes.c_void_p] * 3, ctypes.c_int, ctypes.c_void_p),
+        ),
+        ("other_methods", ctypes.c_void_p * 15),
     )
 
 
-_FIND_VFS: Final = ctypes.CFUNCTYPE(ctypes.POINTER(_VfsStart), ctypes.c_char_p)
+_FIND_VFS: Final = ctypes.CFUNCTYPE(ctypes.POINTER(Vfs), ctypes.c_char_p)
 
 
 def _belong_to_sqlite3(addresses: dict[str, int]) -> bool:
@@ -151,11 +164,11 @@ def _belong_to_sqlite3(addresses: dict[str, int]) -> bool:
 
     A process can contain a second SQLite, whose symbols are the only visible ones.
     """
-    pointer = ctypes.POINTER(_VfsStart)
+    pointer = ctypes.POINTER(Vfs)
     find = _FIND_VFS(addresses["vfs_find"])
     register = ctypes.CFUNCTYPE(ctypes.c_int, pointer, ctypes.c_int)(addresses["vfs_register"])
     unregister = ctypes.CFUNCTYPE(ctypes.c_int, pointer)(addresses["vfs_unregister"])
-    probe = _VfsStart.from_buffer_copy(find(None).contents)
+    probe = Vfs.from_buffer_copy(find(None).contents)
     probe.name = b"leto-probe"
     register(probe, 0)
     try:

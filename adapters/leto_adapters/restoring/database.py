@@ -8,6 +8,7 @@ import asyncio
 import sqlite3
 import tempfile
 from collections.abc import Iterable, Iterator
+from concurrent.futures import wait
 from contextlib import closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -76,6 +77,8 @@ def _apply(adapter: DiskAdapter, entries: Iterable[Entry]) -> None:
         # The copy in a file from `leto backup` can be a few entries newer than its header says.
         if entry.id.index <= adapter.applied.index:
             continue
+        while (checkpoint := adapter.hooks.prepare_to_write()) is not None:
+            wait([checkpoint])
         if isinstance(entry.payload, Command):
             stamp_ms = decode_stamp(entry.payload.data)
             adapter.begin_entry(entry.id.index)

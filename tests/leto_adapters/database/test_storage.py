@@ -2,12 +2,12 @@
 
 import random
 import sqlite3
+from concurrent.futures import wait
 from contextlib import closing
 
 import pytest
 
 from leto_adapters.database import PageDamaged
-from leto_adapters.database.storage import checkpoints
 from leto_adapters.database.storage.commits import CommitPart, Verdict
 from leto_adapters.database.storage.copies import export_database, verify_store
 from leto_adapters.database.storage.machine import PageMachine
@@ -37,6 +37,8 @@ class Replica:
         ]
 
     def apply(self, *parts):
+        while (checkpoint := self.machine.prepare_to_write()) is not None:
+            wait([checkpoint])
         verdicts = [Verdict(self.machine.apply(part.encode(), 0)[:1]) for part in parts]
         self.machine.commit({})
         return verdicts
@@ -154,23 +156,6 @@ def test_a_small_transaction_is_compressed(replica):
     [part] = replica.parts(b"id", {0: b"header", 1: b"row"})
 
     assert len(part.encode()) < 300
-
-
-def test_the_wal_is_reused_once_a_long_reader_has_ended(replica, monkeypatch):
-    monkeypatch.setattr(checkpoints, "_CHANGES_PER_CHECKPOINT", 20)
-
-    def write_and_measure(name):
-        for step in range(100):
-            replica.apply(*replica.parts(b"%b %d" % (name, step), {0: b"%d" % step}))
-            if running := replica.machine._checkpoints._running:
-                running.result()
-        return replica.edit_store("pragma wal_checkpoint(passive)")[0][1]
-
-    with closing(Snapshot()) as snapshot:
-        snapshot.begin(replica.machine.visible.file)
-        frames_with_reader = write_and_measure(b"first")
-
-    assert write_and_measure(b"second") < frames_with_reader / 5
 
 
 def test_an_ordinary_database_is_imported_with_its_wal_and_exported(replica, tmp_path):

@@ -10,7 +10,6 @@ Modules, in reading order:
 - `store`: the tables of the store, and snapshots of it
 - `tree`: the pages under a tree of checksums
 - `native_reader`: reads that tree in C
-- `checkpoints`: keeps the store's WAL small
 - `reclaiming`: deletes the blocks that are no longer in use
 - `copies`: copies a store, and converts between a store and an ordinary database
 """

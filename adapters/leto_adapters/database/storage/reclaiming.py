@@ -16,9 +16,9 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from leto_adapters.database.storage.checkpoints import Checkpoints
 from leto_adapters.database.storage.store import Head, can_shrink
 from leto_adapters.database.storage.tree import PAGES_PER_GROUP, PageTree, page_count
+from leto_adapters.replicated.sqlite.checkpoints import Checkpoints
 
 _DELETIONS_PER_CHECKPOINT: Final = 1024
 _REWRITE_BYTES_MAX: Final = 8 << 20  # the node does nothing else meanwhile
@@ -100,10 +100,9 @@ class Reclaimer:
                 yield from self._checkpoints.catch_up()  # the WAL must not fill the disk
         if deleted_count:
             self._rewrite_if_small()
-            while not self._groups:
+            self._checkpoints.should_truncate = True
+            while self._checkpoints.should_truncate and not self._groups:
                 yield from self._checkpoints.catch_up()
-                if self._checkpoints.truncate():
-                    return
                 yield False
 
     def _rewrite_if_small(self) -> None:

@@ -8,7 +8,9 @@ Modules, in reading order:
 - `calls`: the encoding of statements, results and errors in the log
 - `machine`: the state machine on disk, which owns the database file
 - `files`: copies and syncs database files
-- `failed_syncs`: protects a database after a sync of its WAL has failed
+- `checkpoints`: keeps the WAL small, in a thread
+- `failed_syncs`: protects a database after a sync has failed
+- `wal_index`: makes SQLite forget which part of the WAL it has copied
 - `writer`: executes commands, and rejects those that would make replicas differ
 - `schema`: what the writer knows about the tables, for its checks
 - `early_commits`: lets the writer commit before Leto asks for it

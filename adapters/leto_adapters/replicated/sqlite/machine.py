@@ -14,6 +14,7 @@ Invariants:
 import re
 import sqlite3
 from collections.abc import Callable, Mapping
+from concurrent.futures import Future
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -21,6 +22,7 @@ from typing import Final
 
 from leto.server.world import LogLevel
 from leto_adapters import logs
+from leto_adapters.replicated.hooks import MachineHooks
 from leto_adapters.replicated.sqlite.calls import COMPARE, NO_RESULT, VOTE, DecodedCall
 from leto_adapters.replicated.sqlite.comparison import Comparison, digest_database
 from leto_adapters.replicated.sqlite.failed_syncs import rewrite_unsynced
@@ -36,7 +38,7 @@ _DATABASE_NAME: Final = re.compile(r"database-(\d+)\.db")
 _INCOMING_NAME: Final = "incoming.partial"
 
 
-class SqliteMachine:
+class SqliteMachine(MachineHooks):
     """A SQLite database as a state machine on disk. Its commands are those of `calls`.
 
     Attributes:
@@ -85,6 +87,10 @@ class SqliteMachine:
         self._warn_if_foreign_keys_ignored()
         return self._writer.read_notes()
 
+    def prepare_to_write(self) -> Future[bool] | None:
+        """Return the checkpoint for which writes must wait, if there is one."""
+        return self._writer.prepare_to_write()
+
     def apply(self, command: bytes, now_ms: int) -> bytes:
         """Execute the statements of a call, and return their results or their error."""
         call = DecodedCall.of(command)
@@ -131,10 +137,7 @@ class SqliteMachine:
 
     def freeze(self) -> Callable[[Path], None]:
         """Begin a read transaction, and return the function that copies what it sees."""
-        frozen_connection = sqlite3.connect(
-            self._path, isolation_level=None, check_same_thread=False
-        )
-        frozen_connection.execute("pragma fullfsync = on")  # for its checkpoint on macOS
+        frozen_connection = connect_read_only(self._path)
         begin_reading(frozen_connection)
         self._frozen_states.append(frozen_connection)
         return partial(self._write_frozen, frozen_connection)
@@ -142,15 +145,10 @@ class SqliteMachine:
     def _write_frozen(self, frozen_connection: sqlite3.Connection, file: Path) -> None:
         """Copy the state that a connection's read transaction sees to `file`, and close it."""
         try:
-            copy_database(frozen_connection, file)
+            with closing(frozen_connection):
+                copy_database(frozen_connection, file)
         finally:
-            try:
-                with closing(frozen_connection), self._writer.sync_guard.syncing():
-                    frozen_connection.execute("commit")
-                    # The WAL has grown meanwhile. The next commit would block the event loop on it.
-                    frozen_connection.execute("pragma wal_checkpoint(passive)").fetchall()
-            finally:
-                self._frozen_states.remove(frozen_connection)
+            self._frozen_states.remove(frozen_connection)
 
     def install(self, file: Path) -> Mapping[bytes, bytes]:
         """Replace the database by a copy of `file`, and return its notes.

@@ -15,14 +15,15 @@ Invariants:
 import shutil
 import sqlite3
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from concurrent.futures import Future
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 from leto.replicated.encoding import to_bytes
 from leto_adapters.replicated.sqlite.calls import DecodedCall, encode_error
+from leto_adapters.replicated.sqlite.checkpoints import Checkpoints
 from leto_adapters.replicated.sqlite.early_commits import EarlyCommits
-from leto_adapters.replicated.sqlite.failed_syncs import SyncGuard
 from leto_adapters.replicated.sqlite.functions import DeterministicFunctions
 from leto_adapters.replicated.sqlite.limits import CommandLimits
 from leto_adapters.replicated.sqlite.readers import SCHEMA_PRAGMAS
@@ -30,7 +31,7 @@ from leto_adapters.replicated.sqlite.schema import Schema, StatementWrites
 from leto_adapters.replicated.sqlite.sql_text import RESERVED_PREFIX, not_replicable_error
 
 _REMEMBERED_STATEMENTS_MAX: Final = 128
-_WAL_BYTES_KEPT: Final = 4 << 20  # a larger WAL gets a checkpoint, and is then cut to this size
+_WAL_BYTES_KEPT: Final = 4 << 20  # a WAL that has grown by this much more is cut to this size
 _FREE_BYTES_MIN: Final = 1 << 20  # a disk with less is full
 _FOREIGN_KEYS_NOTE: Final = b"sqlite:foreign_keys"
 _EARLY_COMMITS_NOTE: Final = b"sqlite:early_commits"
@@ -87,11 +88,14 @@ class Writer:
 
     def __init__(self, path: Path, *, foreign_keys: bool, spills_to_disk: bool = True) -> None:
         self._path = path
-        self._wal_path = Path(f"{path}-wal")
-        self.sync_guard = SyncGuard(path)
+        wal = Path(f"{path}-wal")
         self._uncommitted_calls: list[tuple[DecodedCall, int]] = []  # successful ones, with times
         self._connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
         self._functions = DeterministicFunctions(self._connection)
+        self._checkpoints = Checkpoints(
+            path, self._run, lambda: wal.stat().st_size, _WAL_BYTES_KEPT
+        )
+        self.sync_guard = self._checkpoints.sync_guard
         self._schema = Schema(self._run)
         # SQLite calls the authorizer only when it compiles a statement, so its reports are kept.
         self._writes_by_sql: dict[str, StatementWrites] = {}
@@ -135,6 +139,7 @@ class Writer:
 
     def close(self) -> None:
         """Discard an open transaction, and close the connection."""
+        self._checkpoints.close()
         self._functions.close()
         self.sync_guard.close_writer(self._connection.close)
 
@@ -156,18 +161,19 @@ class Writer:
     def _read_all_notes(self) -> dict[bytes, bytes]:
         return dict(self._run("select * from _leto_notes"))
 
+    def prepare_to_write(self) -> Future[bool] | None:
+        """Return None if the connection is free, or else the checkpoint that is using it."""
+        return None if self._connection.in_transaction else self._checkpoints.prepare_to_write()
+
     def commit(self, notes: Mapping[bytes, bytes | None], *, may_checkpoint: bool) -> None:
-        """Commit the open transaction with `notes`; perhaps also checkpoint SQLite's WAL."""
+        """Commit the open transaction with `notes`; perhaps also start a checkpoint."""
         self._begin()
         for key, value in notes.items():
             self._write_note(key, value)
         self._early_commits.on_notes_written()
         self.commit_early()
-        if may_checkpoint and self._wal_path.stat().st_size > _WAL_BYTES_KEPT:
-            # After another error, such as a full disk, the next commit tries again.
-            with suppress(sqlite3.OperationalError), self.sync_guard.syncing():
-                self._run("pragma wal_checkpoint(passive)")
-            self.sync_guard.check()
+        if may_checkpoint:
+            self._checkpoints.on_committed()
 
     def commit_early(self) -> None:
         """Commit the commands so far, even if Leto's notes do not cover them yet."""

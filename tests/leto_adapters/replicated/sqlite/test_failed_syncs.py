@@ -1,22 +1,23 @@
-"""Both SQLite stores start again after a failed sync has marked their WAL's pages as clean."""
+"""Both SQLite stores start again after a failed sync has marked unwritten pages as clean."""
 
 import contextlib
 import sqlite3
+import subprocess
+import sys
 import time
 from pathlib import Path
 
 import pytest
 
 from leto_adapters.database.storage.machine import PageMachine
-from leto_adapters.replicated.sqlite import failed_syncs
-from leto_adapters.replicated.sqlite.machine import SqliteMachine
+from leto_adapters.replicated.disk_adapter import DataDamaged
+from leto_adapters.replicated.sqlite import failed_syncs, wal_index
+from leto_adapters.replicated.sqlite.readers import begin_reading, connect_read_only
 from leto_sim.hosts import HostWorld
+from tests.leto_adapters.replicated.sqlite.test_checkpoints import both_stores, commit, store_file
+from tests.support.checkpoints import failing_sync_of_main_file, frequent_checkpoints
 
 pytestmark = pytest.mark.extended
-
-
-def new_sqlite_machine():
-    return SqliteMachine(foreign_keys=False)
 
 
 def commit_and_sync(new_machine, key):
@@ -34,7 +35,7 @@ def read_keys(new_machine):
         return sorted(machine.open(Path.cwd()))
 
 
-@pytest.mark.parametrize("new_machine", [PageMachine, new_sqlite_machine])
+@both_stores
 def test_what_is_synced_after_the_restart_survives_a_power_cut(new_machine):
     def test(w):
         host = w.hosts[0]
@@ -57,7 +58,7 @@ def raise_sync_error(*_args):
     raise error
 
 
-@pytest.mark.parametrize("new_machine", [PageMachine, new_sqlite_machine])
+@both_stores
 def test_nothing_is_synced_or_checkpointed_after_a_failed_sync(new_machine, tmp_path, monkeypatch):
     machine = new_machine()
     machine.open(tmp_path)
@@ -78,21 +79,115 @@ def test_nothing_is_synced_or_checkpointed_after_a_failed_sync(new_machine, tmp_
     machine.close()
 
 
-def test_checkpoints_keep_the_wal_small_and_report_a_failed_sync(tmp_path, monkeypatch):
-    def write_megabytes(count):
-        for number in range(count):
-            machine.commit({b"key": bytes([number]) * (1 << 20)})
+def write_keys(machine, numbers):
+    for number in numbers:
+        commit(machine, {b"%d" % number: b"%d" % number * 500})
+        time.sleep(0.001)
 
-    with contextlib.closing(new_sqlite_machine()) as machine:
-        machine.open(tmp_path)
-        write_megabytes(20)
-        assert (tmp_path / "database-1.db-wal").stat().st_size < 7 << 20
-        run = machine._writer._run
-        monkeypatch.setattr(
-            machine._writer,
-            "_run",
-            lambda sql, *args: raise_sync_error() if "wal_checkpoint" in sql else run(sql, *args),
-        )
 
-        with pytest.raises(sqlite3.OperationalError):
-            write_megabytes(6)
+def expected_keys(count):
+    return {b"%d" % number: b"%d" % number * 500 for number in range(count)}
+
+
+def fail_a_checkpoint_and_restart(new_machine, has_transaction):
+    """Fail a sync of the main file after a partial checkpoint, beside an open connection."""
+    machine = new_machine()
+    machine.open(Path.cwd())
+    write_keys(machine, range(20))
+    reader = connect_read_only(store_file())
+    begin_reading(reader)
+    if not has_transaction:
+        reader.rollback()  # the commits during a checkpoint still make it a partial one
+    write_keys(machine, range(20, 40))
+    with failing_sync_of_main_file(), pytest.raises(sqlite3.OperationalError):  # noqa: PT012
+        write_keys(machine, range(40, 60))
+        reader.rollback()
+        write_keys(machine, range(60, 200))
+    machine.close()
+
+    machine = new_machine()
+    write_keys(machine, range(len(machine.open(Path.cwd())), 300))
+    machine.sync()
+    time.sleep(10)  # the simulator restarts a program that exits just after a disk error
+
+
+def survives_a_failed_checkpoint(new_machine, has_transaction):
+    def read_notes():
+        with contextlib.suppress(sqlite3.DatabaseError, DataDamaged):
+            machine = new_machine()
+            notes = machine.open(Path.cwd())
+            machine.close()
+            return notes
+
+    def test(w):
+        host = w.hosts[0]
+        host.run(fail_a_checkpoint_and_restart, new_machine, has_transaction)
+        host.cut_power()
+        return expected_keys(300) == host.run(read_notes)
+
+    with frequent_checkpoints():
+        return HostWorld(1, seed=0, stalls=False, long_delays=False).run(test)
+
+
+@both_stores
+@pytest.mark.parametrize("has_transaction", [False, True])
+def test_a_failed_sync_of_the_main_file_loses_nothing_beside_an_open_connection(
+    new_machine, has_transaction
+):
+    assert survives_a_failed_checkpoint(new_machine, has_transaction)
+
+
+@pytest.mark.thorough
+@both_stores
+@pytest.mark.parametrize("has_transaction", [False, True])
+def test_a_start_that_trusts_the_wal_index_is_found(new_machine, has_transaction, monkeypatch):
+    monkeypatch.setattr(failed_syncs, "invalidate_wal_index", lambda _database: None)
+
+    assert not survives_a_failed_checkpoint(new_machine, has_transaction)
+
+
+def run_in_other_process(code, *arguments):
+    command = [sys.executable, "-Sc", f"import shutil, sqlite3, sys; {code}", *map(str, arguments)]
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
+def hide_sqlite():
+    raise sqlite3.NotSupportedError
+
+
+@both_stores
+@pytest.mark.parametrize("sqlite", ["ordinary", "hidden", "older than 3.33"])
+def test_a_start_recovers_evicted_pages_and_a_reader_keeps_its_snapshot_and_locks(
+    new_machine, sqlite, tmp_path, monkeypatch
+):
+    """Other processes touch the files, since closing one here would release the reader's locks."""
+    copy = "shutil.copyfile(*sys.argv[1:])"
+    checkpoint = (
+        "[(_, frames, copied)] = sqlite3.connect(sys.argv[1]).execute('pragma wal_checkpoint');"
+        "print(copied < frames, end='')"
+    )
+    if sqlite == "hidden":
+        monkeypatch.setattr(wal_index, "default_vfs", hide_sqlite)
+    elif sqlite != "ordinary":
+        monkeypatch.setattr(wal_index, "_CLEARED", wal_index._COPIED_COUNT)
+    machine = new_machine()
+    machine.open(tmp_path)
+    file = store_file(tmp_path)
+    table = "notes" if new_machine is PageMachine else "_leto_notes"
+    run_in_other_process(copy, file, tmp_path / "durable")
+    write_keys(machine, range(10))
+    with contextlib.closing(connect_read_only(file)) as reader:
+        begin_reading(reader)
+        write_keys(machine, range(10, 20))
+        run_in_other_process(checkpoint, file)
+        machine.close()
+        run_in_other_process(copy, tmp_path / "durable", file)
+
+        with contextlib.closing(machine):
+            notes = machine.open(tmp_path)
+            is_held_back = run_in_other_process(checkpoint, file)
+            snapshot = dict(reader.execute(f"select * from {table} where length(key) < 3"))
+
+    assert expected_keys(20) == notes
+    assert "True" == is_held_back
+    assert expected_keys(10) == snapshot

@@ -20,6 +20,7 @@ from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.replicated.sqlite.writer import Writer
 from leto_sim.hosts import HostWorld
 from leto_sim.programs import world
+from tests.support.checkpoints import frequent_checkpoints, no_syncs_on_the_event_loop
 
 PORT = 8000
 ADDRESSES = ["n1:7000", "n2:7000", "n3:7000"]
@@ -101,14 +102,15 @@ class Shop:
         assert [copies[0]] * len(copies) == copies
 
 
-async def order_in_a_storm(w, storm_s, **storm_options):
-    shop = Shop(w)
-    await shop.check()
-    w.storm(storm_s, **storm_options)
-    while w.is_stormy:
-        await shop.order()
-        await asyncio.sleep(0.05)
-    await shop.check()
+async def order_in_a_storm(w, storm_s, checkpoints=frequent_checkpoints, **storm_options):
+    with checkpoints(), no_syncs_on_the_event_loop():
+        shop = Shop(w)
+        await shop.check()
+        w.storm(storm_s, **storm_options)
+        while w.is_stormy:
+            await shop.order()
+            await asyncio.sleep(0.05)
+        await shop.check()
 
 
 def record_calls(monkeypatch, method, on_called, owner=SqliteMachine):
@@ -138,10 +140,11 @@ async def test_each_write_takes_effect_once_in_many_storms(w):
 @pytest.mark.thorough
 def test_a_missing_sync_in_the_machine_is_found(monkeypatch):
     monkeypatch.setattr(SqliteMachine, "sync", lambda _machine: None)
+    options = {"faults": FAULTS, "checkpoints": contextlib.nullcontext}  # those would sync too
 
     with pytest.raises(Exception, match=r"but its checkpoint is at entry|no Leto metadata"):  # noqa: PT012
         for seed in range(20):
-            HostWorld(seed=seed).run(lambda w: order_in_a_storm(w, 10, faults=FAULTS))
+            HostWorld(seed=seed).run(lambda w: order_in_a_storm(w, 10, **options))
 
 
 @pytest.mark.thorough
