@@ -51,7 +51,9 @@ def a_subscriber(node, _size):
 
 def a_cache(node, size):
     reads = [("EXISTS", *range(start, start + 500)) for start in range(0, size, 500)]
-    node.execute(*reads, client=node.connect("HELLO 3", "CLIENT TRACKING ON"))
+    client = node.connect("HELLO 3", "CLIENT TRACKING ON")
+    node.execute(*reads, client=client)
+    return client
 
 
 def a_cache_of_all_keys(node, _size):
@@ -141,13 +143,19 @@ def a_smaller_tracking_table(node, size):
     return lambda: node.execute("CONFIG SET tracking-table-max-keys 10")
 
 
+def a_cache_that_disconnects(node, size):
+    return a_cache(node, size).disconnect
+
+
 def a_search_for_idle_entries(node, size):
     node.load(["XGROUP CREATE X g 0 MKSTREAM", *["XADD X * a 1"] * size])
     node.load(["XREADGROUP GROUP g c STREAMS X >"])
     return lambda: node.execute("XPENDING X g IDLE 3600000 - + 10")
 
 
-@pytest.mark.parametrize("prepare", [a_smaller_tracking_table, a_search_for_idle_entries])
+@pytest.mark.parametrize(
+    "prepare", [a_smaller_tracking_table, a_cache_that_disconnects, a_search_for_idle_entries]
+)
 def test_a_long_job_runs_in_steps(prepare):
     small, large = longest_turns(prepare)
 

@@ -215,3 +215,15 @@ def test_a_prefix_stays_followed_when_another_client_stops_following_it(world):
     leaves.send("MSET a 1 ab 1 abc 1 c 1 de 1")
 
     assert [told((b"ab", b"abc")), told((b"c",))] == stays.received()
+
+
+def test_a_client_that_starts_again_after_reading_many_keys_is_told_only_of_its_new_reads(world):
+    client = world.client(world.founded())
+    keys = " ".join(map(str, range(2 * ELEMENTS_AT_ONCE)))
+    client.send("HELLO 3", "CLIENT TRACKING ON", f"EXISTS {keys}")
+    client.send("CLIENT TRACKING OFF", "CLIENT TRACKING ON", "GET 0", "SET 1 new")
+    assert not any(isinstance(reply, Push) for reply in client.received())
+
+    client.send("MSET 0 new 2 new")
+
+    assert [OK, told((b"0",))] == client.received()
