@@ -8,12 +8,13 @@ import atexit
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Self, TypeVar, Unpack
+from typing import Any, Self, TypeVar, Unpack
 
 from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
 from leto_adapters.node_options import NodeKeywords, spell_out_options
 from leto_adapters.replicated.objects import ReplicatedObject
+from leto_adapters.replicated.start_context import StartContext
 from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
 from leto_adapters.threads import BlockingProxy, LoopThread
 
@@ -73,8 +74,14 @@ class Blocking(BlockingProxy[SharedT]):
         The thread runs its own event loop. After `close`, calls raise the `NodeStopped` given here.
         """
         super().__init__(machine, LoopThread(NodeStopped("it was closed")))
+        self._start_context = StartContext()
         self._loop.open(running)
         atexit.register(self.close)
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - the machine's type, but blocking
+        """Return the machine's attribute, and warn if commands get another request's context."""
+        self._start_context.warn_if_caller_differs()
+        return super().__getattr__(name)
 
     def read(
         self,
