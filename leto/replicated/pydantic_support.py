@@ -54,12 +54,18 @@ def read_model(level: int, plain: object, model_class: Type) -> object:
         plain = without_marks(plain, (RENAMED,))
     if level < PYDANTIC_LEVEL:
         return model_class.model_validate(plain)
-    options = {"by_name": True} if _can_validate_by_name(model_class) else {}
     stripped = without_marks(plain) if level >= EXACT_EFFECTS_LEVEL else plain
-    model = model_class.model_validate(stripped, strict=False, **options)
+    model = validate_model(stripped, model_class)
     if stripped is not plain:
         restore_unset(model, plain)
     return model
+
+
+def validate_model(fields: object, model_class: Type) -> object:
+    """Convert the result of `dump_model` to a model."""
+    if _can_validate_by_name(model_class):
+        return model_class.model_validate(fields, strict=False, by_name=True)
+    return model_class.model_validate(fields, strict=False)
 
 
 def restore_unset(model: object, plain: object) -> None:

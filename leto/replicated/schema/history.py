@@ -32,6 +32,7 @@ class SchemaHistory:
         self.edited_fields: set[str] = set()
         self.edited_keys: set[str] = set()
         self._other_edits: dict[str, None] = {}
+        self._dropped_extras: dict[str, None] = {}
         self._schemas = {own.id: own}
         self._parents: dict[str, str] = {}  # empty for the first schema
         self._newest_id = ""  # the parent of a schema that is not in the log yet
@@ -99,6 +100,7 @@ class SchemaHistory:
             versions = self._schemas[writer_id], self.own
             self.edited_defaults |= dict.fromkeys(record_edits.edited_defaults(*versions))
             self._other_edits |= dict.fromkeys(record_edits.irreversible_removals(*versions))
+            self._dropped_extras |= dict.fromkeys(record_edits.dropped_extras(*versions))
         return self._translators[writer_id]
 
     def note_replaced(self, schema_id: str) -> None:
@@ -152,7 +154,8 @@ class SchemaHistory:
 
     def losses(self) -> list[str]:
         """Describe the data that the translations have lost, perhaps without intention."""
-        return [loss for translator in self._translators.values() for loss in translator.losses]
+        losses = [loss for translator in self._translators.values() for loss in translator.losses]
+        return [*losses, *self._dropped_extras]
 
     def notices(self) -> Iterator[str]:
         """Yield what the programmer should know about the translations so far."""

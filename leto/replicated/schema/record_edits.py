@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from leto.replicated.schema.matching import Match, Version, match_members
-from leto.replicated.schema.model import RECORDS, Schema
+from leto.replicated.schema.model import KEEPS, RECORDS, Schema
 
 
 def edited_defaults(old: Schema, new: Schema) -> Iterator[str]:
@@ -32,6 +32,16 @@ def irreversible_removals(old: Schema, new: Schema) -> Iterator[str]:
                     f"{name}.{field.name} was removed and had no default, so the previous version"
                     " cannot read new records"
                 )
+
+
+def dropped_extras(old: Schema, new: Schema) -> Iterator[str]:
+    """Yield the models that have stopped keeping the fields which they do not declare."""
+    for name, before, _ in _match_records(old, new):
+        if (
+            before.definition.extra == KEEPS
+            and not new.definitions.get(name, before.definition).extra
+        ):
+            yield f'{name} no longer has extra="allow", so its stored extra fields are dropped'
 
 
 def fields_after_rollback(abandoned: Schema, restored: Schema) -> Iterator[str]:

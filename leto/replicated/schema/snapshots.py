@@ -6,7 +6,15 @@ from contextlib import suppress
 from leto.levels import EFFECTS_LEVEL, TAGGED_VALUES_LEVEL
 from leto.replicated.encoding import to_bytes
 from leto.replicated.schema.history import SchemaHistory
-from leto.replicated.schema.model import FIELDS, Incompatible, Member, Plain, Schema, format_place
+from leto.replicated.schema.model import (
+    ANY,
+    FIELDS,
+    Incompatible,
+    Member,
+    Plain,
+    Schema,
+    format_place,
+)
 
 
 class FieldTranslator:
@@ -56,6 +64,9 @@ class FieldTranslator:
             if _has_duplicates_in_set(own_content, _collection_kinds(self._targets[path])):
                 loss = f"the field {own_path} now has a set, which drops the stored duplicates"
                 self._translator.losses[loss] = None
+            if _has_untyped_set(self._fields[path], self._targets[path]):
+                loss = f"the field {own_path} now has Any for a set, which becomes a list"
+                self._translator.losses[loss] = None
             yield own_path, own_content
         for path in self._targets if self._is_described else ():
             if path not in self._seen_paths:  # an empty collection has no chunks
@@ -87,6 +98,14 @@ def _has_same_chunks(written: Member, read: Member) -> bool:
 def _collection_kinds(field: Member) -> list[str]:
     """Return "dict", "list" or "set" for each of a field's nested collections."""
     return [name.lower().removeprefix("sorted") for name in field.detail.split()]
+
+
+def _has_untyped_set(written: Member, read: Member) -> bool:
+    """Return whether the reader has `Any` in the place of a set, or of a collection of sets."""
+    depth, shape = len(_collection_kinds(read)), read.shape
+    for _ in range(depth):
+        shape = shape[-1]
+    return shape == ANY and "set" in _collection_kinds(written)[depth:]
 
 
 def _has_duplicates_in_set(content: Plain, kinds: list[str]) -> bool:

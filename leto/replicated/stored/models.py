@@ -6,13 +6,13 @@ annotation without constraints and validators. Data that does not fit that type 
 """
 
 import json
+import marshal
 import sys
 import typing
 from contextlib import suppress
 from functools import cache, partial
 from typing import Annotated, Any, Final, Literal, Union, get_args
 
-from leto.levels import EFFECTS_LEVEL
 from leto.replicated.codec import NotPlain, Type, origin_of
 from leto.replicated.converters import TEXT_TYPES_BY_NAME
 from leto.replicated.encoding import to_bytes
@@ -20,8 +20,8 @@ from leto.replicated.pydantic_support import (
     RENAMED,
     dump_model,
     is_pydantic_model,
-    read_model,
     restore_unset,
+    validate_model,
     without_marks,
 )
 from leto.replicated.stored.records import field_types, restore_record
@@ -58,18 +58,36 @@ _CONSTRAINED_TIMES: Final = {
 
 def restore_model(plain: Any, cls: Type) -> object:
     """Return the model that was logged as `plain`."""
-    may_convert, is_rejected = may_convert_data(cls), False
+    logged, may_convert, is_rejected = without_marks(plain), may_convert_data(cls), False
     try:
         # A validator may change its input in place.
-        model = read_model(EFFECTS_LEVEL, copy_fields(plain) if may_convert else plain, cls)
+        model = validate_model(_copy_plain(logged) if may_convert else logged, cls)
     except Exception as error:  # noqa: BLE001 - a validator may raise anything
         (overrule_hook if cls.__pydantic_custom_init__ else overrule)(cls, error)
-        model = _tolerant_validator(cls).validate(copy_fields(without_marks(plain)))
+        model = _tolerant_validator(cls).validate(_copy_plain(logged))
         is_rejected = True
-    if may_convert or is_rejected:
+    if is_rejected or (may_convert and not _has_same_json(model, logged)):
         _restore_fields(model, plain, is_rejected=is_rejected)
+    if logged is not plain:
         restore_unset(model, plain)
     return model
+
+
+def _copy_plain(plain: Any) -> Any:
+    """Copy a model's data. For plain data, `marshal` is several times as fast as a loop."""
+    try:
+        return marshal.loads(marshal.dumps(plain))  # noqa: S302 - it reads what it has just written
+    except ValueError:  # a validator of an outer model has put objects into it
+        return copy_fields(plain)
+
+
+def _has_same_json(model: Any, logged: object) -> bool:
+    """Return whether a model certainly has its logged fields. This is the shortcut for restarts."""
+    try:
+        dumped = model.__pydantic_serializer__.to_json(model, round_trip=True, warnings=False)
+        return bool(dumped == sys.modules["pydantic_core"].to_json(logged))
+    except ValueError:
+        return False
 
 
 @cache

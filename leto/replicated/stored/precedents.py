@@ -6,14 +6,19 @@ then validates the result, and must not blame the command for the date. So a rej
 count if it has a *precedent*: a stored record, from which the new one may stem, gets it too.
 """
 
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 from leto.replicated.codec import NotPlain
 from leto.replicated.stored.codecs import stored_codec
-from leto.replicated.stored.rejections import Rejections, collect_rejections
+from leto.replicated.stored.rejections import (
+    Reason,
+    Rejections,
+    collect_rejections,
+    may_have_precedent,
+)
 from leto.replicated.stored.structure import column_of, field_names, find_records
 
 _UNRELATED_VALUES_MAX: Final = 100
@@ -24,20 +29,20 @@ class Precedents:
 
     Args:
         used: Yields the stored values that the command has copied, replaced or removed.
-        stored: Yields all fields of the machine. A command may read an immutable value, or move a
-            whole collection, without using a value in that sense.
+        stored: The index of all fields of the machine. A command may read an immutable value, or
+            move a whole collection, without using a value in that sense.
     """
 
-    def __init__(
-        self, used: Callable[[], Iterable[object]], stored: Callable[[], Iterable[object]]
-    ) -> None:
+    def __init__(self, used: Callable[[], Iterable[object]], stored: "RecordIndex") -> None:
         self._used_values = used
-        self._used, self._stored = _RecordIndex(used), _RecordIndex(stored)
-        self._reasons: set[Hashable] = set()
+        self._used, self._stored = RecordIndex(used), stored
+        self._reasons: set[Reason] = set()
         self._tried: dict[int, object] = {}  # by identity
 
     def cover(self, value: object, rejections: Rejections) -> bool:
         """Return whether each rejection of a value has a precedent."""
+        if not all(map(may_have_precedent, rejections)):
+            return False
         unexplained = rejections.keys() - self._reasons
         candidates = self._find_candidates(value, list(dict.fromkeys(rejections.values())))
         while unexplained and (record := next(candidates, None)) is not None:
@@ -62,7 +67,7 @@ class Precedents:
             yield from self._stored.find_related(record)
 
 
-class _RecordIndex:
+class RecordIndex:
     """The records in some values, by their identity and by the value of each field."""
 
     def __init__(self, values: Callable[[], Iterable[object]]) -> None:

@@ -11,10 +11,14 @@ from leto.replicated.codec import Type
 from leto.replicated.pydantic_support import is_validation_error
 from leto.replicated.stored.structure import inner_classes
 
-Rejections: TypeAlias = dict[Hashable, type]
-"""The innermost class that has rejected its data, by a key that identifies the reason."""
+Reason: TypeAlias = tuple[Hashable, str | None]
+"""A rule, and the value or field to which it was applied. A string is a rule of pydantic's own."""
+Rejections: TypeAlias = dict[Reason, type]
+"""The innermost class that has rejected its data, by the reason."""
 
 _COLLECTED: Final = ContextVar[Rejections | None]("rejections", default=None)
+_CLOCK_RULES: Final = ("date_future", "date_past", "datetime_future", "datetime_past")
+_OVERRULED_RULES: Final[set[str]] = set()  # pydantic's own, which some stored value has broken
 
 
 @contextmanager
@@ -34,6 +38,22 @@ def overrule(cls: type, error: Exception) -> None:
         raise error
     if (rejections := _COLLECTED.get()) is not None:
         rejections.update(dict.fromkeys(_reasons_for(error), cls))
+    elif is_validation_error(type(error)) and not _is_body_running():  # its result is not stored
+        _OVERRULED_RULES.update(rule for rule, _ in _reasons_for(error) if isinstance(rule, str))
+
+
+def _is_body_running() -> bool:
+    return (scope := CURRENT_SCOPE.get()) is not None and scope.drafted is not None
+
+
+def may_have_precedent(reason: Reason) -> bool:
+    """Return whether any stored value could be rejected for this reason.
+
+    A constraint such as `ge=0` depends only on the value. So a stored value can break it only if it
+    has done so when this process decoded it. A function of the program may depend on anything.
+    """
+    rule, _ = reason
+    return not isinstance(rule, str) or rule in _CLOCK_RULES or rule in _OVERRULED_RULES
 
 
 def overrule_change(cls: type, name: str) -> None:
@@ -57,7 +77,7 @@ def is_validating() -> bool:
     return _COLLECTED.get() is not None
 
 
-def _reasons_for(error: Any) -> Iterator[Hashable]:  # noqa: ANN401 - it may be pydantic's
+def _reasons_for(error: Any) -> Iterator[Reason]:  # noqa: ANN401 - it may be pydantic's
     """Yield each violated rule, together with the value if that has no parts to change."""
     if not is_validation_error(type(error)):
         yield _source_of(error), None

@@ -70,6 +70,8 @@ class TolerantValidator:
                 inner = self._rewrite_field("root", inner) if is_root else self._rewrite(inner)
                 return self._builders.no_info_after_validator_function(self._instantiate, inner)
             case "model-fields":
+                if self._config.get("extra_fields_behavior") == "forbid":
+                    schema["extra_behavior"] = "ignore"  # an earlier version has allowed them
                 schema["fields"] = {
                     name: field | {"schema": self._rewrite_field(name, field["schema"])}
                     for name, field in schema["fields"].items()

@@ -4,6 +4,7 @@ import pytest
 
 from leto.replicated import NotPlain
 from leto.replicated.machine import context_of
+from leto.replicated.stored import precedents, rejections
 from tests.support.programs import EffectsLog, load, restored
 
 PRELUDE = """
@@ -306,3 +307,94 @@ def test_a_whole_collection_of_old_values_can_be_moved():
     log.call("run", "items[2] = items.pop(1)")
 
     assert 7 == log.nodes[1].machine.items[2][1][1].number
+
+
+STOCK = f"{MODEL}\n name: str\n stock: RULE"
+
+
+@pytest.mark.parametrize(
+    "rule, searches",
+    [("int = Field(multiple_of=2)", 0), ("Judged", 1)],
+    ids=["constraint", "function"],
+)
+def test_refusals_search_all_records_at_most_once(rule, searches, monkeypatch):
+    log, _ = stored(STOCK.replace("RULE", rule), "Item(name='tea', stock=0)")
+    searched, find_records = [], precedents.find_records
+    monkeypatch.setattr(rejections, "_OVERRULED_RULES", set())
+    monkeypatch.setattr(
+        precedents, "find_records", lambda *pair: searched.extend(pair[0]) or find_records(*pair)
+    )
+
+    for _ in range(3):
+        with pytest.raises(NotPlain):
+            log.call("run", "items[0] = items[0].model_copy(update={'stock': -1})")
+
+    assert searches == sum(value is log.leader.machine.items for value in searched)
+
+
+def test_a_value_that_breaks_a_later_constraint_is_a_precedent(monkeypatch):
+    log, _ = stored(STOCK.replace("RULE", "int"), "Item(name='tea', stock=-1)")
+    new = program(STOCK.replace("RULE", "int = Field(ge=0)"))
+    monkeypatch.setattr(rejections, "_OVERRULED_RULES", set())
+    log.leader = restored(new["App"](), log.leader.snapshot(1 << 20))
+    log.nodes = [log.leader]
+    log.apply(log.leader.deployment.announcement())
+
+    log.call("run", "items[1] = items[0].model_copy(update={'name': 'mate'})")
+
+    assert -1 == log.leader.machine.items[1].stock
+
+
+def test_a_precedent_that_was_stored_after_a_refusal_is_found():
+    log, scope = stored(STOCK.replace("RULE", "Judged"), "Item(name='tea', stock=0)")
+    with pytest.raises(NotPlain):
+        log.call("run", "items[0] = items[0].model_copy(update={'stock': -1})")
+    log.call("run", "items[1] = Item(name='mate', stock=7)")
+    scope["rule"] = scope["reject"]
+
+    log.call("run", "items[2] = items[1].model_copy(update={'name': 'cocoa'})")
+
+    assert 7 == log.leader.machine.items[2].stock
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+def test_extra_fields_that_a_model_no_longer_allows_are_dropped_with_a_warning(extra):
+    model = "class Item(BaseModel, frozen=True, extra='allow'):\n name: str"
+    log, _ = stored(model, "Item(name='tea', origin='Assam')")
+
+    node = restored(program(model.replace("allow", extra))["App"](), log.leader.snapshot(1 << 20))
+
+    assert "Item(name='tea')" == repr(node.machine.items[0])
+    assert "stored extra fields are dropped" in "".join(node.commands.schemas.losses())
+
+
+@pytest.mark.parametrize(
+    "types, value, advice",
+    [
+        (f"{MODEL}\n photo: bytes", r"Item(photo=b'\xff')", 'ser_json_bytes="base64"'),
+        (
+            f"class Pet(BaseModel, frozen=True): pass\nclass Dog(Pet): age: int\n{MODEL} pet: Pet",
+            "Item(pet=Dog(age=1))",
+            "a union that includes Dog",
+        ),
+        (
+            (
+                "@record\nclass Item:\n text: str\n def __post_init__(self):"
+                " vars(self)['text'] = self.text.replace('&', '&amp;')"
+            ),
+            "Item('&')",
+            "the constructor of Item runs again",
+        ),
+    ],
+)
+def test_a_refusal_says_what_to_do(types, value, advice):
+    with pytest.raises(NotPlain, match=advice):
+        stored(types, value)
+
+
+def test_a_model_stores_binary_data_as_that_advice_says():
+    options = "frozen=True, ser_json_bytes='base64', val_json_bytes='base64'"
+
+    log, scope = stored(f"class Item(BaseModel, {options}): photo: bytes", r"Item(photo=b'\xff')")
+
+    assert [b"\xff"] * 3 == [items[0].photo for items in copies(log, scope)]
