@@ -21,6 +21,7 @@ from typing import Any
 import attrs
 
 from leto.levels import REUSABLE_OBJECTS_LEVEL
+from leto.replicated.body_scope import FIELDS_KEY
 from leto.replicated.codec import NotPlain
 from leto.replicated.mutable_parts import is_mutable_class
 from leto.replicated.values import attribute_names, is_identical, parts_of
@@ -67,7 +68,7 @@ class FieldAlias:
             self.source, self._stored, running
         ):
             attributes = vars(self._machine)
-            stored_type = attributes["_fields"][self._name].stored_type
+            stored_type = attributes[FIELDS_KEY][self._name].stored_type
             # The assignment has already recorded the old value for a rollback.
             self._stored = stored_type.to_stored(self.source, running.undo_log)
             attributes[self._name], self._content = self._stored, content_of(self.source)

@@ -288,7 +288,7 @@ def _builtin_base(error_type: type[Exception]) -> type[Exception]:
 
 
 def _find_exception_class(module: str, name: str) -> type[Exception] | None:
-    """Return the loaded exception class with this module and qualified name, or None."""
+    """Return the exception class with this module and qualified name, or None."""
     try:
         cls = find_class(module, name)
     except NotPlain:  # it may be defined inside a function, as in tests

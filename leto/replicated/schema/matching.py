@@ -5,7 +5,7 @@ and its type, or in an enum, its value. That rule compares consecutive versions 
 field that is removed in one deploy would pass its data to one that a later deploy adds.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -85,6 +85,18 @@ def rename_command(name: str, renamed_fields: Iterable[tuple[str, str]]) -> str:
         if old.startswith(f"{path}.") and old.count(".") == new.count("."):
             return ".".join([*new.split(".")[: name.count(".")], method])
     return name
+
+
+def correct_command_path(name: str, renamed_fields: Iterable[tuple[str, str]]) -> Iterator[str]:
+    """Yield the possible names of a command that Leto 0.7 or earlier has logged with a wrong path.
+
+    If a machine had a field `_path`, those releases took its value for the machine's own path.
+    """
+    for old, new in renamed_fields:
+        if new.rpartition(".")[2] == "_path" and old.endswith("_path"):
+            wrong_path, path = old.removesuffix("_path"), new.removesuffix("_path")
+            if name.startswith(wrong_path):
+                yield path + name.removeprefix(wrong_path)
 
 
 def _has_returned(writer: Version, new: Version, member: Member) -> bool:

@@ -316,3 +316,45 @@ def test_a_machine_that_is_not_replicated_has_no_caller():
 
     with pytest.raises(TypeError, match="call it once the machine is replicated"):
         find_caller(Alone(), "add")
+
+
+@pytest.mark.parametrize("effects", [False, True])
+@pytest.mark.parametrize("name", ["_path", "_fields", "_variables", "_common"])
+def test_a_private_field_may_have_any_name(name, effects):
+    def put(self, text: str) -> int:
+        setattr(self, name, text)
+        self.count += 1
+        return self.count
+
+    members = {"__annotations__": {name: str, "count": int}, name: "first", "put": command(put)}
+    store_class = type("Store", (Machine,), members, effects=effects)
+    store, other = BytesAdapter(store_class()), BytesAdapter(store_class())
+
+    for text in "ab":
+        store.apply(store.commands.build_call("put", (text,), {}).body)
+    other.restore(store.snapshot())
+
+    assert ("b", 2) == (getattr(other.machine, name), other.machine.count)
+
+
+@attrs.frozen
+class Parcel(Generic[T]):
+    content: T
+
+
+class Depot(Machine, Generic[T]):
+    parcels: list[Parcel[T]]
+
+    @command
+    def store(self, content: T) -> None:
+        self.parcels.append(Parcel(content))
+
+
+def test_a_generic_machine_with_generic_records_can_be_constructed_alone():
+    depot = BytesAdapter(Depot[str]())
+
+    depot.apply(depot.commands.build_call("store", ("tea",), {}).body)
+
+    assert [Parcel("tea")] == depot.machine.parcels
+    with pytest.raises(NotPlain):
+        depot.commands.build_call("store", (1,), {})

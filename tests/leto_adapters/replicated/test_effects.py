@@ -4,13 +4,21 @@ import asyncio
 from functools import partial
 from uuid import UUID, uuid4
 
+import pydantic
 import pytest
 
 from leto.levels import PROGRAMS_LEVEL
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto_adapters.commands import restore
 from leto_adapters.processes import wait_until
-from leto_adapters.replicated import Counter, Machine, Queue, command, replicate_blocking
+from leto_adapters.replicated import (
+    Counter,
+    Machine,
+    Queue,
+    ReplicatedDict,
+    command,
+    replicate_blocking,
+)
 from tests.support.real_nodes import free_ports
 
 pytestmark = pytest.mark.extended
@@ -107,7 +115,17 @@ class Deliberate(Machine, effects=False):
     count: int
 
 
-@pytest.mark.parametrize("cls, count", [(Tickets, 1), (Deliberate, 0), (Site, 0), (Counter, 0)])
+class Reminder(pydantic.BaseModel, frozen=True):
+    due: pydantic.FutureDatetime
+
+
+@pytest.mark.parametrize(
+    "cls, count",
+    [
+        *[(Tickets, 1), (Deliberate, 0), (Site, 0), (Counter, 0)],
+        *[(Queue[str], 0), (ReplicatedDict[str, Reminder], 1)],
+    ],
+)
 def test_only_a_new_cluster_mentions_a_missing_argument(tmp_path, caplog, cls, count):
     for _ in range(2):
         opened(cls(), tmp_path).close()

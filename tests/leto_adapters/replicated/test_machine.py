@@ -406,3 +406,11 @@ def test_wrong_arguments_are_refused_at_once_and_in_their_own_words(change, mess
 
     with pytest.raises(InvalidSettings, match=message):
         replicate(**arguments | change)
+
+
+def test_a_lock_warns_about_a_field_that_has_the_name_of_its_own_state():
+    class Bucket(Machine):
+        _tokens: int = 10
+
+    with pytest.warns(RuntimeWarning, match=r"Bucket\._tokens .* another name"):
+        Bucket().lock("refill")

@@ -2,12 +2,16 @@
 
 import importlib
 import sys
+from pathlib import PurePosixPath
+from typing import Any
 
 import pytest
 
+from leto.replicated import NotPlain
+from leto.replicated.values import codec_of
 from leto.server.program.session_machine import ProgramTooOld
 from leto_adapters.replicated.own_modules import import_own_module
-from tests.support.programs import EffectsLog, restored
+from tests.support.programs import EffectsLog, call, restored, started
 
 SHOP = """
 from dataclasses import dataclass
@@ -94,11 +98,39 @@ def test_a_change_inside_such_a_subclass_reaches_all_nodes(app):
     assert [["a"] * 3] * 2 == [node.machine.events[0].lines for node in log.nodes]
 
 
-def test_a_value_of_any_imports_nothing(app):
-    with pytest.raises(ProgramTooOld, match="late_refunds"):
-        apply_in_another_process(app, "untyped")
+def test_a_value_of_any_imports_its_class(app):
+    assert "[Refund(order=1)]" == repr(apply_in_another_process(app, "untyped").machine.untyped)
 
-    assert "late_refunds" not in sys.modules
+
+def test_a_restart_without_effects_imports_what_a_body_has_imported(app):
+    without_effects = type("App", (app,), {"__module__": app.__module__}, effects=False)
+    node = started(without_effects())
+    call(node, "refund", "events")
+    snapshot = list(node.snapshot(1 << 20))
+    del sys.modules["late_refunds"]
+
+    assert "[Refund(order=1)]" == repr(restored(without_effects(), snapshot).machine.events)
+
+
+@pytest.mark.parametrize("name", ["late_library", "this"])
+def test_the_error_for_another_module_names_the_missing_import(app, name):
+    app()
+
+    with pytest.raises(NotPlain, match=f"add `import {name}` to the start"):
+        codec_of(Any).decode({f"{name}:Thing": {}})
+    assert name not in sys.modules
+
+
+def test_a_harmless_standard_module_is_imported(app, monkeypatch):
+    app()
+    monkeypatch.delitem(sys.modules, "plistlib", raising=False)
+
+    assert "FMT_XML" == codec_of(Any).decode({"plistlib:PlistFormat": 1}).name
+
+
+@pytest.mark.parametrize("module", ["pathlib", "pathlib._local"])
+def test_a_path_is_read_whichever_python_has_stored_it(module):
+    assert PurePosixPath("a") == codec_of(Any).decode({f"{module}:PurePosixPath": "a"})
 
 
 def test_only_a_subclass_of_the_annotation_is_accepted(app):
