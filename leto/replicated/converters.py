@@ -14,21 +14,30 @@ import ipaddress
 from base64 import b85decode
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping, MutableMapping, Sequence
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, Flag
 from fractions import Fraction
+from functools import partial
 from pathlib import PurePath
 from types import NoneType
-from typing import Any, Final, get_args
+from typing import Annotated, Any, Final, get_args
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 from cattrs import Converter
 from cattrs.preconf.json import make_converter
 
-from leto.levels import EXACT_EFFECTS_LEVEL, EXACT_UNIONS_LEVEL, PYDANTIC_LEVEL, TAGGED_VALUES_LEVEL
+from leto.levels import (
+    EXACT_EFFECTS_LEVEL,
+    EXACT_UNIONS_LEVEL,
+    PYDANTIC_LEVEL,
+    TAGGED_VALUES_LEVEL,
+    UNWRAPPED_TYPES_LEVEL,
+)
 from leto.replicated.codec import SCALARS, Convert, DecodeHook, Type, origin_of
+from leto.replicated.type_hints import wrapped_type
 
 FIRST_OBJECT_LEVEL: Final = 3
 """The level at which the log of a replicated object starts, and that of the legacy encoding."""
@@ -42,6 +51,7 @@ ENCODING_LEVELS: Final = (
     PYDANTIC_LEVEL,
     DEFAULT_ENCODING_LEVEL,
     EXACT_UNIONS_LEVEL,
+    UNWRAPPED_TYPES_LEVEL,
 )
 """The command levels that changed the encoding."""
 
@@ -66,7 +76,7 @@ TEXT_TYPES_BY_NAME: Final = {
 def encoding_level(level: int) -> int:
     """Return the command level that introduced the encoding which `level` uses."""
     if level >= EXACT_UNIONS_LEVEL:
-        return EXACT_UNIONS_LEVEL
+        return UNWRAPPED_TYPES_LEVEL if level >= UNWRAPPED_TYPES_LEVEL else EXACT_UNIONS_LEVEL
     return DEFAULT_ENCODING_LEVEL if level >= DEFAULT_ENCODING_LEVEL else min(level, PYDANTIC_LEVEL)
 
 
@@ -168,6 +178,25 @@ def _decode_datetime(text: str, cls: Type) -> Any:  # noqa: ANN401 - a datetime,
     return value
 
 
+# --- wrappers --------------------------------------------------------------------------------
+
+
+def _is_wrapper(annotation: Type) -> bool:
+    """Return whether a type needs the hooks below. cattrs reads `Annotated` by itself."""
+    return origin_of(annotation) is not Annotated and wrapped_type(annotation) is not None
+
+
+def _make_wrapper_encoder(annotation: Type, converter: Converter) -> Convert:
+    """Return a hook that looks up that of the inner type late, because an alias may recur."""
+    inner = wrapped_type(annotation)
+    return lambda value: converter.unstructure(value, inner)
+
+
+def _make_wrapper_decoder(annotation: Type, converter: Converter) -> DecodeHook:
+    inner: Type = wrapped_type(annotation)
+    return lambda plain, _: converter.structure(plain, inner)
+
+
 # --- the converter ---------------------------------------------------------------------------
 
 
@@ -207,6 +236,9 @@ def create_converter(level: int) -> Converter:
     if level >= EXACT_EFFECTS_LEVEL:
         converter.register_unstructure_hook_factory(_is_deque, _make_deque_encoder)
         converter.register_structure_hook_factory(_is_deque_or_sequence, _make_sequence_decoder)
+    if level >= UNWRAPPED_TYPES_LEVEL:
+        converter.register_unstructure_hook_factory(_is_wrapper, _make_wrapper_encoder)
+        converter.register_structure_hook_factory(_is_wrapper, _make_wrapper_decoder)
     return converter
 
 
@@ -223,11 +255,22 @@ def register_scalar_subclass(converter: Converter, cls: type) -> None:
     converter.register_structure_hook(cls, lambda value, _: cls(value))
 
 
-def register_enum(converter: Converter, enum_type: type[Enum]) -> None:
+def register_enum(converter: Converter, enum_type: type[Enum], level: int) -> None:
     """Register hooks that encode enum members by value, or by name if a value is not scalar."""
     if issubclass(enum_type, Flag) or all(type(member.value) in SCALARS for member in enum_type):
         converter.register_unstructure_hook(enum_type, lambda member: enum_type(member).value)
         converter.register_structure_hook(enum_type, lambda value, _: enum_type(value))
     else:
         converter.register_unstructure_hook(enum_type, lambda member: member.name)
-        converter.register_structure_hook(enum_type, lambda name, _: enum_type[name])
+        if level >= UNWRAPPED_TYPES_LEVEL:
+            converter.register_structure_hook(enum_type, partial(_find_member, enum_type))
+        else:
+            converter.register_structure_hook(enum_type, lambda name, _: enum_type[name])
+
+
+def _find_member(enum_type: type[Enum], plain: Any, _: Type) -> Enum:  # noqa: ANN401 - plain data
+    """Return a member by its name, or by its value, as Leto 0.7 stored it behind an alias."""
+    if plain not in enum_type.__members__:
+        with suppress(ValueError):
+            return enum_type(plain)
+    return enum_type[plain]

@@ -12,7 +12,6 @@ Invariants:
 """
 
 import dataclasses
-import typing
 from collections.abc import Iterator, Sequence
 from itertools import compress, count, islice, repeat
 from operator import is_, is_not, length_hint, not_
@@ -24,7 +23,8 @@ import attrs
 from leto.replicated.codec import SCALARS, Type, origin_of
 from leto.replicated.mutable_parts import has_mutable_part, is_mutable_class, may_have_mutable_part
 from leto.replicated.tagged import is_union
-from leto.replicated.values import codec_of, substitute_type_variables
+from leto.replicated.type_hints import read_annotations, substitute_type_variables
+from leto.replicated.values import codec_of
 
 MISSING: Final = object()
 """The substitute for an old value if there is none."""
@@ -288,7 +288,7 @@ def _build_record_copier(
         declared = dataclasses.fields(cls)
     if not declared or not all(field.init for field in declared):
         return None
-    hints = typing.get_type_hints(cls, include_extras=True)
+    hints = read_annotations(cls, include_extras=True)
     if any(origin_of(hints.get(field.name, Annotated)) is Annotated for field in declared):
         return None  # cattrs may treat such a field specially
     variables = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))

@@ -9,8 +9,9 @@ from collections.abc import Collection
 from hashlib import blake2b
 from typing import Final, TypeAlias
 
+from leto.levels import EFFECTS_LEVEL
 from leto.replicated import collection_types
-from leto.replicated.collection_types import Chunks
+from leto.replicated.collection_types import Chunks, collection_names, wrapped_collections
 from leto.replicated.effects.reconstruction import reconstructing_type
 from leto.replicated.encoding import to_bytes
 from leto.replicated.machine import Machine, context_of, walk_fields
@@ -33,20 +34,31 @@ def digest_fields(
     machine: Machine, schema: Schema, reconstructed: Collection[str] = ()
 ) -> Steps[Digests]:
     """Freeze the fields now, and return the steps that digest them; `reconstructed` ones twice."""
-    view = context_of(machine).undo_log.freeze()
+    view, has_effects = (
+        context_of(machine).undo_log.freeze(),
+        context_of(machine).level >= EFFECTS_LEVEL,
+    )
     chunks = {
         path: field.stored_type.encode_chunks(vars(owner)[field.name], view)
         for path, owner, field in walk_fields(machine)
+        # A set that is one value has no fixed order, which is harmless if only one node uses it.
+        if not (has_effects and "set" in wrapped_collections(field.stored_type))
     }
     for path, owner, field in walk_fields(machine):
         if path in reconstructed:
             chunks[path + RECONSTRUCTED] = reconstructing_type(field.stored_type).encode_chunks(
                 vars(owner)[field.name], context_of(machine).undo_log.freeze()
             )
-    return _digest_chunks(chunks, schema)
+    collections = {
+        path: " ".join(collection_names(field.stored_type))
+        for path, _, field in walk_fields(machine)
+    }
+    return _digest_chunks(chunks, collections, schema)
 
 
-def _digest_chunks(chunks: dict[str, Chunks], schema: Schema) -> Steps[Digests]:
+def _digest_chunks(
+    chunks: dict[str, Chunks], collections: dict[str, str], schema: Schema
+) -> Steps[Digests]:
     digests, work = {}, 0.0
     chunk_limits = collection_types.CHUNK_ELEMENTS, collection_types.CHUNK_BYTES
     for path, field_chunks in chunks.items():
@@ -58,7 +70,7 @@ def _digest_chunks(chunks: dict[str, Chunks], schema: Schema) -> Steps[Digests]:
             if work >= _CHUNKS_PER_STEP:
                 work = 0.0
                 yield
-        layout = to_bytes([schema.fingerprint(field.shape), field.detail, chunk_limits])
+        layout = to_bytes([schema.fingerprint(field.shape), collections[field.name], chunk_limits])
         digests[path] = [blake2b(layout, digest_size=4).hexdigest(), digest.hexdigest()]
     return digests
 

@@ -10,7 +10,6 @@ Invariants:
 """
 
 import dataclasses
-import typing
 from itertools import repeat
 from operator import call
 from types import NoneType
@@ -20,6 +19,7 @@ import attrs
 
 from leto.replicated.codec import INT_BITS_MAX, SCALARS, Convert, Type, origin_of
 from leto.replicated.tagged import is_union
+from leto.replicated.type_hints import read_annotations
 
 # ruff: noqa: ANN401 - values of any type
 
@@ -124,7 +124,7 @@ def _dict_copier(copy_key: Convert, copy_value: Convert) -> Convert:
 def _record_copier(cls: Type, enclosing: tuple[Type, ...]) -> Convert:
     if cls in enclosing or not (names := stored_parameters(cls)):
         raise _NeedsRoundTrip
-    hints = typing.get_type_hints(cls, include_extras=True)
+    hints = read_annotations(cls, include_extras=True)
     fields = [(name, _build(hints.get(name, object), (*enclosing, cls))) for name in names]
 
     def copy_record(value: Any) -> object:

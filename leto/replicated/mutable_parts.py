@@ -14,11 +14,12 @@ from typing import Any, Final, Literal, get_args
 
 import attrs
 
-from leto.levels import EXACT_EFFECTS_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, UNWRAPPED_TYPES_LEVEL
 from leto.replicated.codec import Type, origin_of
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.tagged import is_union
-from leto.replicated.values import check_immutable, parts_of, substitute_type_variables
+from leto.replicated.type_hints import read_annotations, substitute_type_variables, unwrap
+from leto.replicated.values import check_immutable, parts_of
 
 ATOMIC_TYPES: Final = frozenset[type]((str, bytes, int, float, type(None)))
 _ATOMS: Final = (*ATOMIC_TYPES, Enum)
@@ -44,6 +45,8 @@ def may_have_mutable_part(annotation: Type, level: int, enclosing: tuple[Type, .
 
     `enclosing` holds the types that contain this one, which ends the search in a recursive type.
     """
+    if level >= UNWRAPPED_TYPES_LEVEL:
+        annotation = unwrap(annotation)
     origin = origin_of(annotation)
     if annotation in (None, Ellipsis, *enclosing) or origin is Literal:
         return False
@@ -95,7 +98,7 @@ def _attribute_types(annotation: Type) -> list[Type]:
     type_variables = dict(
         zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False)
     )
-    hints = typing.get_type_hints(cls)
+    hints = read_annotations(cls)
     attribute_names = getattr(cls, "_fields", None) or hints
     if attrs.has(cls):
         attribute_names = attrs.fields_dict(cls)

@@ -31,8 +31,8 @@ from leto.replicated.values import parts_of
 class SortableType(ValueType):
     """The type of the values by which a collection is sorted."""
 
-    def __init__(self, annotation: Type, level: int, sort_key: SortKey) -> None:
-        super().__init__(annotation, level)
+    def __init__(self, annotation: Type, level: int, codec_level: int, sort_key: SortKey) -> None:
+        super().__init__(annotation, level, codec_level)
         self.sort_key = sort_key
         self.signature = annotation, sort_key
         self._needs_only_codec = False
@@ -118,6 +118,11 @@ class SortedDictType(DictType):
 
     def empty(self, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
         return SharedSortedDict(self, undo_log)
+
+    def add_chunk(self, stored: Any, chunk: Any, undo_log: UndoLog) -> Any:  # noqa: ANN401 - a collection
+        if type(chunk) is dict and chunk.keys() != {"key", "more"}:
+            chunk = list(chunk.items())  # as one value, a wrapped `SortedDict` is a JSON object
+        return super().add_chunk(stored, chunk, undo_log)
 
     def entries_of(self, value: object) -> Mapping[Any, Any]:
         self.keys.check_sort_key(value)

@@ -13,6 +13,7 @@ from typing import get_args
 
 from leto.replicated.codec import SCALARS, Type, format_type, origin_of
 from leto.replicated.tagged import first_spelling, is_union
+from leto.replicated.type_hints import read_annotations
 
 
 def check_union_order(annotation: Type) -> None:
@@ -43,6 +44,6 @@ def _unions_in(annotation: Type, visited_classes: set[type]) -> Iterator[Type]:
         yield annotation
     elif isinstance(origin, type) and origin not in visited_classes:
         visited_classes.add(origin)
-        inner_types += typing.get_type_hints(origin).values()
+        inner_types += read_annotations(origin).values()
     for inner_type in inner_types:
         yield from _unions_in(inner_type, visited_classes)

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from leto.replicated.changes import UndoLog
 from leto.replicated.codec import Convert, NotPlain
+from leto.replicated.collection_types import to_builtin
 from leto.replicated.contents import SharedSet
 from leto.replicated.effects import operations
 from leto.replicated.effects.formats import (
@@ -61,6 +62,8 @@ class ChangeApplier:
         if type(stored_type) is ValueType:
             if kind == REPLACE:
                 return self._decode(stored_type, change[1])
+            if stored_type.unwrapped is not None:
+                return self._change_copy(stored_type.unwrapped, old, change)
             elements = list(old)  # the writer has a collection where this version has a tuple
             for step in steps_of(change):
                 _apply_list_step(elements, step, lambda plain: stored_type.codec.decode([plain])[0])
@@ -108,10 +111,43 @@ class ChangeApplier:
                 value = self.apply(element, dict.__getitem__(target, key), change)
             operations.set_key(target, key, value)
         if order and not isinstance(target, SharedSortedDict):
-            items = list(dict.items(target))
-            dict.clear(target)
-            for start, stop in [*order, (max(stop for _, stop in order), None)]:
-                dict.update(target, items[start:stop])
+            _reorder(target, order)
+
+    def _change_copy(self, stored_type: Any, old: Any, change: Change) -> Any:
+        """Return a changed copy of a wrapped collection, which this level stores as one value.
+
+        The writer has logged the changes of its elements, because its type had no wrapper yet.
+        """
+        if isinstance(stored_type, ValueType):
+            return self.apply(
+                stored_type, old, [REPLACE, change[1]] if change[0] == INSERT else change
+            )
+        if change[0] in (REPLACE, INSERT):
+            return self._decode_builtin(stored_type, change[1])
+        new, element = old.copy(), stored_type.element
+        if change[0] == DICT:
+            _, removed, entries, order = change
+            for key in map(stored_type.key.codec.decode, removed):
+                del new[key]
+            for plain_key, inner in entries:
+                key = stored_type.key.codec.decode(plain_key)
+                new[key] = self._change_copy(
+                    element, None if inner[0] == INSERT else new[key], inner
+                )
+            if order and type(new) is dict:
+                _reorder(new, order)
+            return new
+        for step in steps_of(change):
+            if isinstance(step, Edit):
+                new[step.position] = self._change_copy(element, new[step.position], step.change)
+            elif isinstance(step, SetStep) and isinstance(new, set):
+                (new.add if step.kind == ADD else new.remove)(element.codec.decode(step.element))
+            else:
+                _apply_list_step(new, step, partial(self._decode_builtin, element))
+        return new
+
+    def _decode_builtin(self, stored_type: Any, plain: Plain) -> object:
+        return to_builtin(self._build(stored_type, plain))
 
     def _change_list(self, target: Any, steps: list[NamedStep]) -> None:
         element = target.stored_type.element
@@ -169,6 +205,13 @@ class ChangeApplier:
             return matches[0]
         self._reconstructed.add_all(target, value_type)
         return self._reconstructed.find(target, value_type, decoded)
+
+
+def _reorder(target: dict[Any, Any], order: Plain) -> None:
+    items = list(dict.items(target))
+    dict.clear(target)
+    for start, stop in [*order, (max(stop for _, stop in order), None)]:
+        dict.update(target, items[start:stop])
 
 
 def _prepare_removal(target: list[Any], start: int, removed: list[Plain], decode: Convert) -> None:

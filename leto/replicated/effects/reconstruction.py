@@ -23,7 +23,7 @@ from leto.replicated.values import codec_of
 def reconstruct(value_type: ValueType, value: object) -> object:
     """Return the plain data of what today's constructors make of a stored value."""
     encode = value_type.codec.encode_unchecked
-    construct = codec_of(value_type.codec.kind, value_type.level).decode
+    construct = codec_of(value_type.codec.kind, value_type.codec_level).decode
     with suppress(NotPlain):
         return encode(construct(from_bytes(to_bytes(encode(value)))))
     return encode(value)

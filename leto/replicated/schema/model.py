@@ -73,8 +73,9 @@ class Member:
         shape: Its type.
         is_required: Whether a field or parameter lacks a default.
         value: The plain data of its default or enum value, as the only element; empty if unknown.
-        detail: For a machine's field, the names of its nested collections. For a default or an enum
-            value that `value` cannot hold, a text. For a union's member, `BARE` if it has no tag.
+        detail: For a machine's field, the names of its nested collections, even if a low command
+            level stores a wrapped one as one value. For a default or an enum value that `value`
+            cannot hold, a text. For a union's member, `BARE` if it has no tag.
         passing: "/" for a positional-only parameter, and "*" for a keyword-only one.
     """
 

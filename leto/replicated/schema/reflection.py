@@ -25,7 +25,13 @@ import attrs
 from leto.replicated.calls import CommandEntry
 from leto.replicated.changes import FrozenView, UndoLog
 from leto.replicated.codec import SCALARS, NotPlain, Type, origin_of
-from leto.replicated.collection_types import CollectionType, DictType, StoredType
+from leto.replicated.collection_types import (
+    CollectionType,
+    DictType,
+    StoredType,
+    collection_names,
+    wrapped_collections,
+)
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.fields import Field
 from leto.replicated.machine import Machine, machine_type_variables, walk_fields
@@ -48,7 +54,13 @@ from leto.replicated.schema.model import (
     subclasses_key,
 )
 from leto.replicated.tagged import find_class, first_spelling, is_union
-from leto.replicated.values import codec_of, substitute_type_variables, variables_of
+from leto.replicated.type_hints import (
+    read_annotations,
+    substitute_type_variables,
+    variables_of,
+    wrapped_type,
+)
+from leto.replicated.values import codec_of
 
 _DEFAULT_BYTES_MAX: Final = 4_096
 _REQUIRED: Final = Parameter.empty
@@ -64,7 +76,9 @@ def describe_machine(machine: Machine, commands: Mapping[str, CommandEntry]) -> 
             path,
             describer.stored_shape(field.stored_type),
             value=_default_chunk(field),
-            detail=" ".join(_collections_in(field.stored_type)),
+            detail=" ".join(
+                collection_names(field.stored_type) + wrapped_collections(field.stored_type)
+            ),
         )
         for path, _, field in walk_fields(machine)
     ]
@@ -92,12 +106,6 @@ def _default_chunk(field: Field) -> tuple[object, ...]:
     return (from_bytes(encoded[0]),) if is_small else ()
 
 
-def _collections_in(stored_type: StoredType) -> Iterator[str]:
-    while isinstance(stored_type, CollectionType):
-        yield stored_type.class_name
-        stored_type = stored_type.element
-
-
 class _Describer:
     """The builder of shapes, which adds the definitions that they refer to."""
 
@@ -120,8 +128,8 @@ class _Describer:
 
     def shape(self, annotation: Type) -> Shape:
         origin, arguments = origin_of(annotation), get_args(annotation)
-        if origin in (Annotated, Final, typing.Required, typing.NotRequired) and arguments:
-            return self.shape(arguments[0])
+        if wrapped_type(annotation) is not None:
+            return self._wrapper(annotation)
         if is_union(annotation):
             return self._union(annotation)
         if origin is Literal:
@@ -132,19 +140,15 @@ class _Describer:
             return NONE
         if isinstance(origin, type) and origin not in (Any, object):
             return self._class(annotation)
-        return self._alias(annotation)
+        return ("scalar", "JSON") if self._is_in_model else ANY
 
-    def _alias(self, annotation: Type) -> Shape:
-        """Describe a `NewType` or the alias of a `type` statement; anything else is untyped."""
-        target = getattr(annotation, "__supertype__", None) or getattr(
-            annotation, "__value__", None
-        )
-        if target is None:
-            return ("scalar", "JSON") if self._is_in_model else ANY
+    def _wrapper(self, annotation: Type) -> Shape:
+        if origin_of(annotation) in (Annotated, Final, typing.Required, typing.NotRequired):
+            return self.shape(get_args(annotation)[0])
         if annotation in self._open_aliases:
             return "scalar", annotation.__name__
         self._open_aliases.append(annotation)
-        shape = self.shape(substitute_type_variables(target, variables_of(annotation)))
+        shape = self.shape(wrapped_type(annotation))
         self._open_aliases.pop()
         return shape
 
@@ -234,7 +238,7 @@ class _Describer:
             )
         hints, variables = {}, variables_of(annotation)
         with suppress(NameError):  # a subclass that is never stored may have any annotations
-            hints = typing.get_type_hints(cls)
+            hints = read_annotations(cls)
         if attrs.has(cls):
             hints = {field.name: field.type or Any for field in attrs.fields(cls)} | hints
         return tuple(

@@ -8,7 +8,6 @@ annotation without constraints and validators. Data that does not fit that type 
 import json
 import marshal
 import sys
-import typing
 from contextlib import suppress
 from functools import cache, partial
 from typing import Annotated, Any, Final, Literal, Union, get_args
@@ -39,7 +38,10 @@ from leto.replicated.stored.structure import (
 )
 from leto.replicated.stored.tolerant_schemas import TolerantValidator
 from leto.replicated.tagged import is_union
-from leto.replicated.values import substitute_type_variables, variables_of
+from leto.replicated.type_hints import (
+    read_annotations,
+    wrapped_type,
+)
 
 # ruff: noqa: ANN401 - models and plain data
 
@@ -195,10 +197,8 @@ def _bare_type(annotation: Type, owner: Type, enclosing: tuple[Type, ...]) -> Ty
     if annotation in enclosing or origin is Literal:
         return annotation
     bare = partial(_bare_type, owner=owner, enclosing=(*enclosing, annotation))
-    if origin is Annotated:
-        return bare(arguments[0])
-    if target := getattr(origin, "__value__", None) or getattr(origin, "__supertype__", None):
-        return bare(substitute_type_variables(target, variables_of(annotation)))
+    if (inner := wrapped_type(annotation)) is not None:
+        return bare(inner)
     if is_union(annotation) or is_record_class(origin):
         return _bare_union(arguments if is_union(annotation) else (annotation,), owner, bare)
     return _bare_class(annotation, bare)
@@ -217,9 +217,9 @@ def _bare_union(members: tuple[Type, ...], owner: Type, bare: Any) -> Type:
 def _bare_class(annotation: Type, bare: Any) -> Type:
     cls, arguments = origin_of(annotation), get_args(annotation)
     if hasattr(cls, "__required_keys__"):
-        hints = {name: bare(hint) for name, hint in typing.get_type_hints(cls).items()}
+        hints = {name: bare(hint) for name, hint in read_annotations(cls).items()}
         return sys.modules["typing_extensions"].TypedDict(cls.__name__, hints, total=False)
-    if hasattr(cls, "_make") and (hints := typing.get_type_hints(cls)):
+    if hasattr(cls, "_make") and (hints := read_annotations(cls)):
         to_named_tuple = sys.modules["pydantic"].AfterValidator(cls._make)
         return Annotated[tuple.__class_getitem__(tuple(map(bare, hints.values()))), to_named_tuple]
     if getattr(cls, "__module__", "") == "pydantic.types" and cls.__name__ in _CONSTRAINED_TIMES:

@@ -1,7 +1,6 @@
 """The decoding of a stored dataclass or attrs instance, whose logged fields win."""
 
 import dataclasses
-import typing
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, cached_property
@@ -17,7 +16,7 @@ from leto.replicated.direct_copies import has_generated_init, stored_parameters
 from leto.replicated.encoding import to_bytes
 from leto.replicated.stored.rejections import overrule, overrule_change, overrule_hook
 from leto.replicated.stored.structure import copy_fields, field_names, is_unchanged
-from leto.replicated.values import substitute_type_variables, variables_of
+from leto.replicated.type_hints import read_annotations, substitute_type_variables, variables_of
 
 # ruff: noqa: ANN401 - records and plain data
 
@@ -33,7 +32,7 @@ def may_change_fields(cls: Type) -> bool:
 def field_types(annotation: Type) -> dict[str, Type]:
     """Return the type of each field of a record, or None for a field that has no type."""
     cls, variables = origin_of(annotation), variables_of(annotation)
-    hints = typing.get_type_hints(cls, include_extras=True)
+    hints = read_annotations(cls, include_extras=True)
     return {
         field.name: substitute_type_variables(hints.get(field.name, field.type), variables)
         for field in _declared_fields(cls)

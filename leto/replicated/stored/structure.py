@@ -23,6 +23,7 @@ from leto.levels import EFFECTS_LEVEL
 from leto.replicated.codec import Convert, Type, origin_of
 from leto.replicated.mutable_parts import ATOMIC_TYPES, is_mutable_class, may_have_mutable_part
 from leto.replicated.pydantic_support import is_pydantic_model
+from leto.replicated.type_hints import read_annotations, wrapped_type
 
 # ruff: noqa: ANN401 - values of any type
 
@@ -68,14 +69,14 @@ def _direct_parts(annotation: Type) -> list[Type]:
     if origin in (typing.ClassVar, typing.Literal):
         return []
     if not isinstance(origin, type):
-        alias_of = getattr(origin, "__value__", None) or getattr(origin, "__supertype__", None)
-        return [*parts, alias_of] if alias_of else parts
+        inner = wrapped_type(origin)  # without the arguments, which may grow in a recursive alias
+        return parts if inner is None else [*parts, inner]
     if is_pydantic_model(origin):
         model: Type = origin
         parts += [field.annotation for field in model.model_fields.values()]
     else:
         with suppress(NameError):
-            parts += typing.get_type_hints(origin).values()
+            parts += read_annotations(origin).values()
     return parts + type.__subclasses__(origin) if is_record_class(origin) else parts
 
 

@@ -46,7 +46,7 @@ class TolerantValidator:
         self._core = core
         self._builders = core.core_schema
         self._definitions: dict[str, CoreSchema] = {}
-        self._config = {"populate_by_name": True, "validate_by_name": True}
+        self._config: dict[str, Any] = {"populate_by_name": True, "validate_by_name": True}
         schema = self._rewrite(cls.__pydantic_core_schema__)
         self.validate = partial(
             core.SchemaValidator(schema, self._config).validate_python, strict=False

@@ -13,12 +13,13 @@ from enum import Enum
 from pathlib import Path
 from random import Random
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, Literal, Union, get_args, get_origin
 from uuid import UUID
 
 import attrs
 
 from leto.replicated import CommandTable
+from leto.replicated.type_hints import read_annotations, wrapped_type
 from leto_sim.workloads.classes import public_commands
 
 _CALLS_PER_COMMAND: Final = 12
@@ -118,8 +119,8 @@ def _draw_fields(annotations: Mapping[str, Any], rng: Random, depth: int) -> dic
 def _draw(annotation: Any, rng: Random, depth: int) -> object:  # noqa: ANN401 - any annotation
     """Return a random value of a type, or raise `TypeError`."""
     origin, type_arguments = get_origin(annotation) or annotation, get_args(annotation)
-    if origin is Annotated:
-        return _draw(type_arguments[0], rng, depth)
+    if (inner := wrapped_type(annotation)) is not None:
+        return _draw(inner, rng, depth)
     if origin in _DOMAINS:
         return rng.choice(_DOMAINS[origin])
     if origin is Literal:
@@ -127,8 +128,6 @@ def _draw(annotation: Any, rng: Random, depth: int) -> object:  # noqa: ANN401 -
     if origin in {Union, UnionType}:
         is_too_deep = depth >= _DEPTH_MAX and NoneType in type_arguments
         return None if is_too_deep else _draw(rng.choice(type_arguments), rng, depth)
-    if hasattr(origin, "__supertype__"):  # a `NewType`
-        return _draw(origin.__supertype__, rng, depth)
     if origin in {list, tuple, dict, abc.Sequence, abc.Mapping}:
         return _draw_collection(origin, type_arguments, rng, depth + 1)
     if isinstance(origin, type) and issubclass(origin, Enum):
@@ -166,5 +165,5 @@ def _constructor_parameters(cls: Any) -> Mapping[str, Any]:  # noqa: ANN401 - an
         names = {name: name for name in cls._fields}
     else:
         raise TypeError(f"cannot generate values of type {cls!r}")
-    hints = get_type_hints(cls)
+    hints = read_annotations(cls)
     return {parameter: hints[name] for parameter, name in names.items()}

@@ -13,6 +13,7 @@ from hypothesis.strategies import SearchStrategy
 
 from leto.machine import StateMachine
 from leto.replicated import CommandTable, Machine, NotPlain
+from leto.replicated.type_hints import unwrap
 from leto_sim.api.machine_check.log_time import TimedAdapter
 from leto_sim.workloads.classes import AnyFactory, Outcomes, public_commands
 from leto_sim.workloads.random_calls import draw_valid_values
@@ -89,6 +90,7 @@ def _value_strategy(annotation: object, place: str) -> SearchStrategy[object]:
     Hypothesis cannot generate every type, such as `Any`, and does not know what a validator
     accepts. Where it fails, the value is one of those that the simulator's own workload draws.
     """
+    annotation = unwrap(annotation)
     if annotation in _SMALL_DOMAINS:
         return _SMALL_DOMAINS[annotation]
     fallback_values = cache(partial(draw_valid_values, annotation, place))
