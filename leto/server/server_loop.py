@@ -297,6 +297,9 @@ class ServerLoop(LogListener):
             else accept_node
         )
         self._host.connection_table.listen(Port.PEER, accept)
+        if (free_bytes := self._host.disk_space.free_bytes) is not None:
+            # Only now is the snapshot known. A full node would otherwise take entries for a while.
+            self._host.disk_space.update(free_bytes, member.storage.next_snapshot_bytes)
         member.on_disk_space_change()
         self._frontend.on_boot(member, opened)
         self._program.on_boot(member, opened.restored.entries)

@@ -92,6 +92,18 @@ def test_a_leader_that_cannot_commit_names_the_disk_and_a_remedy_that_works(disk
     assert OK == disks.world.client(disks.other).execute("SET a 1")
 
 
+def test_a_full_follower_takes_no_entries_just_after_a_restart(disks):
+    small, last_index = disks.small, disks.small.raft.last_log.index
+    small.kill()
+    small.start_with_held_disk()
+    small.tell(DiskSpaceMeasured(disks.capacity_bytes - sum(map(len, small.files.values()))))
+
+    small.release_disk()
+    disks.world.run(1_000)
+
+    assert last_index == small.raft.last_log.index
+
+
 def test_a_restarted_node_still_frees_its_own_log(world):
     disks = Disks(world)
     for _ in range(12):
