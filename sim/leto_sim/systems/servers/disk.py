@@ -27,6 +27,7 @@ from leto_sim.world.time import Scheduler
 SECTOR_BYTES = 512
 _SYNC: Final = (disk_ops.SyncFile, disk_ops.SyncDirectory)
 _RENAME_OR_DELETE: Final = disk_ops.Rename | disk_ops.Delete
+_MEASUREMENTS_PER_CAPACITY: Final = 32
 RETRY_US: Final = 100_000  # the retry interval for a write to a full disk
 
 
@@ -329,6 +330,7 @@ class DiskQueue:
     _queue: deque[world.DiskJob] = attrs.field(factory=deque[world.DiskJob])
     _finish_times: deque[Micros] = attrs.field(factory=deque[Micros])  # one per queued job
     _stalled_until: Micros = 0
+    _measured_bytes: int = 0  # the size of the files when this queue last reported the free space
     _failing: bool = False
     _closed: bool = False
 
@@ -391,6 +393,17 @@ class DiskQueue:
         else:
             self._finish_times.popleft()
             self._deliver(self._perform(self._queue.popleft()))
+            self._measure_after_growth()
+
+    def _measure_after_growth(self) -> None:
+        """Report the free space of a small disk when its files have grown, as the runtime does."""
+        capacity_bytes = self._directory.capacity_bytes
+        if capacity_bytes is None or self._closed or self.free_space is not FreeSpace.ENOUGH:
+            return
+        used_bytes = self._directory.used_bytes
+        if abs(used_bytes - self._measured_bytes) >= capacity_bytes // _MEASUREMENTS_PER_CAPACITY:
+            self._measured_bytes = used_bytes
+            self._deliver(world.DiskSpaceMeasured(capacity_bytes - used_bytes))
 
     def _lacks_space_for(self, operations: Sequence[disk_ops.DiskOperation]) -> bool:
         """Return whether one of the operations is a write for which the disk has no space."""

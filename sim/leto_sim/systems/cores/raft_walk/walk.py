@@ -131,7 +131,11 @@ class RaftWalk(ClusterWalk):
     variants = (
         Variant(
             share=0.2,
-            limit_choices={"interrupted_leaders": (2, 2, 3), "heals_quorum_first": (1,)},
+            limit_choices={
+                "interrupted_leaders": (2, 2, 3),
+                "heals_quorum_first": (1,),
+                "learners": (None, None, None, 1),
+            },
             steps_max=2,
         ),
     )
@@ -196,13 +200,17 @@ class RaftWalk(ClusterWalk):
     def _interrupt_leader(self, rng: Random) -> None:
         """Let the next leader change some roles, while its messages reach one node at most."""
         cluster = self._cluster
+        if not cluster.muted_links:  # a change needs a leader that has committed an entry
+            self._wait_until(lambda: self.system.is_converged, _EVENTS_PER_ELECTION_MAX)
         self._wait_until(lambda: cluster.leader is not None, _EVENTS_PER_ELECTION_MAX)
-        if not cluster.muted_links:
-            self.wait(rng)  # the first leader may get its earlier entries committed
         leader = cluster.leader
         if leader is None or leader.processor.is_deferring or self.system.operator.is_recovering:
             return
-        listener = rng.choice(cluster.hosts)
+        # The listener is the leader itself, a node without a vote, or any node.
+        voters = leader.status.configuration.voters
+        own = [host for host in cluster.hosts if host.node_id == leader.node_id]
+        learners = [host for host in cluster.hosts if host.node_id not in voters]
+        listener = rng.choice(rng.choice((own, learners, cluster.hosts)) or cluster.hosts)
         cluster.muted_links |= {
             (leader.node_id, host.node_id) for host in cluster.hosts if host is not listener
         }
@@ -212,7 +220,7 @@ class RaftWalk(ClusterWalk):
         changed = rng.sample(members, min(len(members), rng.choice((1, 1, 2))))
         changes = tuple(ChangeRole(member.node_id, role) for member in changed)
         self._request(leader, partial(ev.ChangeRequested, changes=changes))
-        self._wait_until(lambda: cluster.leader is not leader)
+        self._wait_until(lambda: cluster.leader is not leader, _EVENTS_PER_ELECTION_MAX)
 
     # --- Choosing nodes and times ---
 

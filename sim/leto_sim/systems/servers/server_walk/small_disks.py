@@ -2,9 +2,10 @@
 
 A client writes until a disk is full, and later deletes what it has written. That must be enough for
 every node to get its space back. Either one disk is much smaller than the others, so that its node
-falls far behind, or all have nearly the same size, so that the whole cluster rejects writes.
+falls far behind, or so many are equally small that the whole cluster rejects writes.
 """
 
+from collections.abc import Sequence
 from functools import partial
 from random import Random
 from typing import Final
@@ -33,28 +34,32 @@ class SmallDisks:
         self._dead_machine: ServerMachine | None = None
 
     def fill_and_delete(self) -> None:
-        """Fill the disks, delete the data, and require service. A fault comes at a random stage."""
+        """Fill the disks, delete the data, and require service. Faults come at each stage."""
         rng, system = self._rng, self._system
-        has_equal_disks = bool(rng.randrange(2))
-        self._limit_capacities(are_equal=has_equal_disks)
+        machines, leader = self._cluster.machines, self._await_leader()
+        followers = [machine for machine in machines if machine is not leader] or machines
+        small_machines = rng.choice(([rng.choice(machines)], followers, followers, machines))
+        self._limit_capacities(small_machines)
         self._measure_periodically()
         self._fill()
         # A node that is far behind can help to commit only when the data has shrunk.
-        if has_equal_disks:
-            rng.choice((self._kill_leader, self._kill_any, self._restart_all, lambda: None))()
+        if len(small_machines) > 1 and rng.randrange(3):
+            self._kill(rng.choice(machines))
+        if rng.randrange(3):
+            self._restart_all()
         system.execute((b"EXISTS", *self._keys))
         system.execute((b"DEL", *self._keys))
         system.run_until(self._have_all_recovered, "deleting the data does not free all disks")
-        self._kill_leader()
+        self._kill(self._await_leader())
         system.await_progress()
 
-    def _limit_capacities(self, *, are_equal: bool) -> None:
+    def _limit_capacities(self, small_machines: Sequence[ServerMachine]) -> None:
         """Leave space for the reserve, the next snapshot, and some more data."""
         rng, machines, reserve_bytes = self._rng, self._cluster.machines, self._reserve_bytes
         used_bytes = max(machine.directory.used_bytes for machine in machines)
         capacity_bytes = 2 * used_bytes + rng.randint(3 * reserve_bytes // 2, 2 * reserve_bytes)
-        for machine in machines if are_equal else [rng.choice(machines)]:
-            extra_bytes = rng.choice((0, rng.randrange(reserve_bytes // 8)))
+        for machine in small_machines:
+            extra_bytes = rng.choice((0, 0, rng.randrange(reserve_bytes // 8)))
             machine.directory.capacity_bytes = capacity_bytes + extra_bytes
             self._cluster.log_event(
                 f"the disk of {machine.name} holds {machine.directory.capacity_bytes} bytes"
@@ -91,12 +96,6 @@ class SmallDisks:
         self._system.run_until(lambda: bool(self._system.leaders()), "no leader is elected")
         return self._system.leaders()[0]
 
-    def _kill_leader(self) -> None:
-        self._kill(self._await_leader())
-
-    def _kill_any(self) -> None:
-        self._kill(self._rng.choice(self._cluster.machines))
-
     def _kill(self, machine: ServerMachine) -> None:
         """Kill a server for good, unless the others might then be unable to elect a leader."""
         configuration = self._system.checkers.configurations.last_committed()
@@ -108,15 +107,18 @@ class SmallDisks:
             self._cluster.kill(machine)
 
     def _restart_all(self) -> None:
-        for machine in self._cluster.machines:
+        for machine in self._living_machines:
             self._cluster.kill(machine)
-        for machine in self._cluster.machines:
+        for machine in self._living_machines:
             self._cluster.start(machine)
+
+    @property
+    def _living_machines(self) -> list[ServerMachine]:
+        return [machine for machine in self._cluster.machines if machine is not self._dead_machine]
 
     def _have_all_recovered(self) -> bool:
         """Return whether all living nodes have applied the log, and have space for more."""
         return self._system.are_nodes_caught_up and all(
             machine.incarnation is not None and machine.incarnation.status.has_disk_space
-            for machine in self._cluster.machines
-            if machine is not self._dead_machine
+            for machine in self._living_machines
         )

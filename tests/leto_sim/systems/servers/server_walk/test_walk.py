@@ -11,6 +11,7 @@ from leto_sim import faults
 from leto_sim.levels import level_named
 from leto_sim.runs.walk_scenario import Limit, WalkScenario
 from leto_sim.systems.servers.model.connection import ClientCall, words
+from leto_sim.systems.servers.server_walk.limits import SMALL_DISKS
 from leto_sim.systems.servers.server_walk.stray_server import draw_stray_settings
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
@@ -133,3 +134,24 @@ def test_a_node_that_is_cut_off_must_not_keep_a_waiting_client(monkeypatch, comm
 
     with pytest.raises(PropertyViolated, match="keeps a waiting client"):
         walk.system.run_for(11 * SECOND)
+
+
+@pytest.mark.extended
+@pytest.mark.plain
+@pytest.mark.parametrize("seed", [1, 2])
+def test_the_nodes_own_files_fill_their_disks_and_a_deletion_frees_them(seed):
+    limits = {name: choices[-1] for name, choices in SMALL_DISKS.limit_choices.items()}
+    scenario = WalkScenario(
+        level="server-walk",
+        seed=seed,
+        nodes=3,
+        limits=tuple(Limit(name, value) for name, value in limits.items() if value is not None),
+    )
+    walk = level_named("server-walk").create_run(scenario, traced=True)
+    lines = []
+    walk.journal.listener = lines.append
+
+    result = walk.run()
+
+    assert result.violation is None
+    assert any("disk full" in str(line) for line in lines)
