@@ -22,6 +22,7 @@ from leto.steps import (
     Steps,
     iter_chunks,
     run_steps,
+    start_steps,
 )
 
 _WORK_PER_ELEMENT: Final = 20  # work units for each element that a command processes
@@ -57,6 +58,12 @@ def run_search(keyspace: Keyspace, steps: Steps[Result]) -> Result | Incremental
         return result
     keyspace.start_new_generation()
     return Incremental(_after_pause(steps))
+
+
+def run_first_step(steps: Steps[Result]) -> Result | Incremental[Result]:
+    """Run a write that may need only one step. Return its result, or the remaining steps."""
+    started = start_steps(steps)
+    return Incremental(_after_pause(started.steps)) if isinstance(started, Incremental) else started
 
 
 def _after_pause(steps: Steps[Result]) -> Steps[Result]:

@@ -17,7 +17,7 @@ from leto.kv.commands.options import (
     read_multi_pop,
     read_options,
 )
-from leto.kv.commands.stepwise import build_reply, charge_elements, run_search
+from leto.kv.commands.stepwise import build_reply, charge_elements, run_first_step, run_search
 from leto.kv.commands.table import CommandGroup
 from leto.kv.errors import CommandError
 from leto.kv.storage.chunked_list import ChunkedList
@@ -34,7 +34,6 @@ from leto.steps import (
     release,
     run_or_defer,
     run_steps,
-    start_steps,
 )
 
 command = CommandGroup("list")
@@ -426,8 +425,6 @@ def _find_indices(
         indices = indices[:compared_max]
     matches: list[int] = []
     for start in range(0, len(indices), _SCANNED_PER_STEP):
-        if start:
-            yield
         batch = indices[start : start + _SCANNED_PER_STEP]
         # These iterators take a third of the time of a Python loop, which matters for long lists.
         matches += islice(compress(batch, map(eq, elements, repeat(element))), count - len(matches))
@@ -437,6 +434,8 @@ def _find_indices(
             meter.charge_search(compared_count - compared_count % _COMPARISONS_PER_LOOKUP)
         if is_done:
             break
+        if len(indices) > _SCANNED_PER_STEP:
+            yield
     return matches
 
 
@@ -473,7 +472,7 @@ def lrem(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Incr
     if existing is None:
         return 0
     steps = _remove_matches(keyspace, key, existing, element, count)
-    return run_steps(steps) if len(existing) <= ELEMENTS_AT_ONCE else start_steps(steps)
+    return run_steps(steps) if len(existing) <= ELEMENTS_AT_ONCE else run_first_step(steps)
 
 
 def _remove_matches(
