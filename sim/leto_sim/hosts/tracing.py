@@ -96,7 +96,7 @@ class LineTracer:
                 if self._selected[id(code)].offsets:
                     _MONITORING.set_local_events(self._tool_id, code, 0)
             events = _MONITORING.events
-            for event in (events.LINE, events.JUMP, events.INSTRUCTION):
+            for event in (events.LINE, events.JUMP, events.INSTRUCTION, events.PY_START):
                 _MONITORING.register_callback(self._tool_id, event, None)
             _MONITORING.free_tool_id(self._tool_id)
         self._selected.clear()
@@ -131,8 +131,18 @@ class LineTracer:
             self._tool_id, _MONITORING.events.INSTRUCTION, self._on_instruction_event
         )
         _MONITORING.register_callback(self._tool_id, _MONITORING.events.JUMP, self._on_jump_event)
+        events = _MONITORING.events
+        _MONITORING.register_callback(self._tool_id, events.PY_START, self._on_start_event)
         _MONITORING.restart_events()  # the previous seed has switched other lines off
-        _MONITORING.set_events(self._tool_id, _MONITORING.events.LINE | _MONITORING.events.JUMP)
+        _MONITORING.set_events(self._tool_id, events.LINE | events.JUMP | events.PY_START)
+
+    def _on_start_event(self, code: CodeType, offset: int) -> object:
+        """Stay on for a one-line function. Otherwise Python 3.13 and later omit its line."""
+        lines = self._selected_in(sys._getframe(1)).lines  # noqa: SLF001 - documented
+        first = code.co_firstlineno
+        return (
+            None if first in lines and _line_at(code, offset + 2) == first else _MONITORING.DISABLE
+        )
 
     def _on_line_event(self, _code: CodeType, line: int) -> object:
         frame = sys._getframe(1)  # noqa: SLF001 - documented
