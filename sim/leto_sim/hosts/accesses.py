@@ -11,6 +11,7 @@ import threading
 import weakref
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from functools import lru_cache, partial
 from types import (
@@ -161,13 +162,13 @@ class AccessFinder:
         cls = self._describe(type(target))
         owner, value = _find_in(cls, name)
         _, dictionary = _find_in(cls, "__dict__")
-        try:
+        with suppress(Exception):  # a slot may be empty, and a proxy in C may raise anything
             if type(value) is MemberDescriptorType:  # a slot
                 return None, value.__get__(target)
             if type(dictionary) in {GetSetDescriptorType, MemberDescriptorType}:
-                return None, dictionary.__get__(target)[name]
-        except (AttributeError, KeyError, TypeError, ValueError):
-            pass
+                own = dictionary.__get__(target)  # it may be of a subclass, such as `defaultdict`
+                if dict.__contains__(own, name):
+                    return None, dict.__getitem__(own, name)
         return owner, value
 
     def _describe(self, cls: type) -> _Class:

@@ -30,7 +30,7 @@ from leto_sim.programs.hold_choice import (
     choose_candidates,
 )
 from leto_sim.programs.trials import Trial
-from leto_sim.reports.text import format_commands
+from leto_sim.reports.text import format_commands, pluralize
 from leto_sim.search.interface import Outcome
 from leto_sim.world.time import MS, SECOND
 
@@ -88,7 +88,7 @@ class HoldSearch:
             if failed := self._try(candidate.seed, _hold_at(candidate.step)):
                 return failed
         self._totals.holds, self._totals.hold_candidates = tried_count, len(candidates)
-        self._note_sleepers(candidates[tried_count:])
+        self._note_sleepers(candidates[:tried_count], candidates[tried_count:])
         return None
 
     def _has_work_left(self, share: float) -> bool:
@@ -211,21 +211,22 @@ class HoldSearch:
         )
         self._totals.notices_by_topic[f"hold {len(self._noticed)}"] = "\n".join([headline, *rows])
 
-    def _note_sleepers(self, untried: Sequence[Candidate]) -> None:
-        """Say so if a background thread has not woken up at each point of the others."""
+    def _note_sleepers(self, tried: Sequence[Candidate], untried: Sequence[Candidate]) -> None:
+        """Say so if a background thread has not woken up at each line of the others."""
         distant = [sleeper for sleeper in self._sleepers if sleeper.remaining_us > TIMER_MAX_US]
-        missed_count = sum(candidate.step.precedes_timer for candidate in untried)
+        missed = {one.step.site for one in untried if one.step.precedes_timer}
+        missed -= {one.step.site for one in tried}
         if distant:
             self._totals.notices_by_topic["sleeper"] = (
                 f"a thread that waits for more than {TIMER_MAX_US // SECOND} s never wakes up in the"
                 " middle of another's work, so a race with it is missed: shorten its interval, or"
                 f" use check_class. It waits at {distant[0].place}"
             )
-        elif self._sleepers and missed_count:
+        elif self._sleepers and missed:
             self._totals.notices_by_topic["sleeper"] = (
-                f"a thread with a timer has not woken up at {missed_count:,} points of the others, so"
-                " a race with it may be missed: raise seeds, or use check_class. It waits at"
-                f" {self._sleepers[0].place}"
+                f"a thread with a timer has not woken up at {pluralize(len(missed), 'line')} of the"
+                " others, so a race with it may be missed: raise seeds, or use check_class. It waits"
+                f" at {self._sleepers[0].place}"
             )
 
     def _note_caches(self, world: HostWorld, census: Census) -> None:

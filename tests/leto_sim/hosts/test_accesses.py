@@ -3,6 +3,7 @@
 import heapq
 import sys
 import threading
+from collections import defaultdict
 from types import SimpleNamespace
 
 import pytest
@@ -80,3 +81,12 @@ def test_a_new_object_at_the_address_of_an_old_one_is_another_location():
     locations = [[*accesses_of(finder, "shop.count = 1", Shop(), {})] for _ in range(20)]
 
     assert 20 == len({location for (location,) in locations})
+
+
+def test_looking_for_an_attribute_does_not_create_it():
+    shop = Shop()
+    shop.__dict__ = defaultdict(list)
+
+    accesses_of(AccessFinder(), "shop.missing", shop, {})
+
+    assert {} == vars(shop)
