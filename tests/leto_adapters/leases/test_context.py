@@ -9,7 +9,7 @@ import pytest
 from leto_adapters.leases import LeaseLost, LeaseUnavailable
 from tests.support.leases import FakeStore
 
-pytestmark = pytest.mark.virtual_time
+pytestmark = [pytest.mark.extended, pytest.mark.virtual_time]
 
 NEVER_S = 1_000
 

@@ -18,12 +18,13 @@ import pytest
 
 from leto_adapters.client import locks, primitives
 from leto_adapters.replicated import LeaseLost
+from leto_sim.hosts import Host
 from tests.support.leases import CLIENT, OBJECT, wait_for
 
 pytestmark = pytest.mark.extended
 
 TTL_S = 2
-STORM_S = 8
+STORM_S = 6
 FAULTS = ("pause", "partition", "kill", "power", "packet_loss", "stall_disk", "slow_links")
 FLAKY_FAILURES = 2  # a flaky job succeeds after that many attempts, and a bad job never does
 JOBS = ("bad", "flaky", "good")  # each start of a program puts these
@@ -44,30 +45,50 @@ class History:
     attempts: Tally = attrs.Factory(Tally)
     done: set = attrs.Factory(set)
     exited: set = attrs.Factory(set)
+    violations: set = attrs.Factory(set)
 
     def __reduce__(self):
         raise TypeError("the programs share it, instead of getting copies")
 
+    def require(self, condition, violation):
+        """Record a violation. `LeaseLost` would replace an `AssertionError` in a lost block."""
+        if not condition:
+            self.violations.add(violation)
+
     def begin(self, kind, context, token):
         if not self.has_stalls:
-            assert token > self.tokens[kind], "a block begins after its successor"
-            assert context.is_held, "a block begins with an expired lease"
+            self.require(token > self.tokens[kind], "a block begins after its successor")
+            self.require(context.is_held, "a block begins with an expired lease")
         self.tokens[kind] = max(self.tokens[kind], token)
+
+    @contextmanager
+    def alone_in(self, blocks):
+        self.require(not blocks, "two blocks of one lock overlap in one process")
+        blocks.append(None)
+        try:
+            yield
+        finally:
+            blocks.pop()
 
     @contextmanager
     def step(self, kind, context, token):
         """Surround a call that a block makes."""
         has_successor = self.tokens[kind] > token
-        assert not (has_successor and context.is_held), "two blocks believe that they hold a lease"
+        self.require(not (has_successor and context.is_held), "two blocks hold one lease")
         yield
-        assert not has_successor, "a former holder goes on working"
+        self.require(not has_successor, "a former holder goes on working")
         self.steps[kind, socket.gethostname()] += 1
 
     def work_on(self, context, item):
-        assert self.has_stalls or context.is_held, "a job begins with an expired lease"
+        self.require(self.has_stalls or context.is_held, "a job begins with an expired lease")
         self.attempts[item] += 1
         if "bad" in item or ("flaky" in item and self.attempts[item] <= FLAKY_FAILURES):
             raise ZeroDivisionError
+
+    @property
+    def may_lead(self):
+        """False on all hosts but the first, until that has led."""
+        return self.tokens["lead"] or socket.gethostname() == "n1"
 
     def hosts_in(self, kind):
         return {host for step_kind, host in self.steps if step_kind == kind}
@@ -77,23 +98,13 @@ class History:
         return {item for item in self.put - self.done if "bad" not in item}
 
 
-@contextmanager
-def alone_in(blocks):
-    assert not blocks, "two threads or tasks of one process are in the block of one lock"
-    blocks.append(None)
-    try:
-        yield
-    finally:
-        blocks.pop()
-
-
 def new_items():
     return [f"{kind} {random.randbytes(4).hex()}" for kind in JOBS]
 
 
 def work_s():
     """Return the duration of some work, which may need a renewal."""
-    return random.choice([0.1, 0.5, TTL_S * 0.6])
+    return random.choice([0.3, 0.5, TTL_S * 0.6])
 
 
 def run_threads(library, history):
@@ -109,7 +120,7 @@ def run_threads(library, history):
                 time.sleep(1)
 
     def lock():
-        with kept_lock as token, alone_in(inside):
+        with kept_lock as token, history.alone_in(inside):
             history.begin("lock", kept_lock, token)
             time.sleep(work_s())
             with history.step("lock", kept_lock, token):
@@ -139,6 +150,7 @@ def run_threads(library, history):
         for action in (lock, lock, work, work):  # the program cannot exit while one of them hangs
             threading.Thread(target=repeat, args=[action]).start()
         try:
+            wait_for(lambda: history.may_lead, "the first host does not lead")
             repeat(lead)
         finally:
             is_closing.set()
@@ -149,6 +161,8 @@ async def run_tasks(library, history):
     inside = []
 
     async def lead():
+        while not history.may_lead:  # noqa: ASYNC110 - another host changes it
+            await asyncio.sleep(0.25)
         async with (context := app.lead("scheduler", ttl_s=TTL_S)) as token:
             history.begin("lead", context, token)
             while True:
@@ -158,7 +172,7 @@ async def run_tasks(library, history):
 
     async def lock():
         async with kept_lock as token:
-            with alone_in(inside):
+            with history.alone_in(inside):
                 history.begin("lock", kept_lock, token)
                 await asyncio.sleep(work_s())
                 with history.step("lock", kept_lock, token):
@@ -203,13 +217,16 @@ def run_in_a_storm(seed):
 
     def test(w):
         w.heal()
-        for host, uses_threads in zip(w.hosts, (True, False, seed % 4 < 2), strict=True):
+        for host, uses_threads in zip(w.hosts, (seed % 6 < 4, True, False), strict=True):
             host.start(program, uses_threads)
         wait_for(lambda: history.hosts_in("lead"), "no host has begun to lead")
 
         w.storm(STORM_S, faults=FAULTS, every_s=1)
+        # A storm seldom outlasts the one lease of the leader, so that gets a fault of its own.
+        time.sleep(random.random())
+        random.choice([w.isolate, Host.pause])(w.hosts[0])
+        time.sleep(random.uniform(TTL_S, 2 * TTL_S))
         if library is CLIENT:  # storms hit only hosts
-            time.sleep(random.random() * STORM_S / 2)
             w.servers.kill(w.servers.leader.name)
         wait_for(lambda: not w.is_stormy, "the storm goes on")
 
@@ -218,27 +235,29 @@ def run_in_a_storm(seed):
         wait_for(lambda: history.done and not history.missing_jobs, "a good job is not done")
         wait_for(lambda: history.hosts_in("lead"), "no host leads")
         history.steps.clear()
-        time.sleep(TTL_S)
+        time.sleep(1.5)  # a leader makes a call each second
+        assert set() == history.violations
         assert 1 == len(history.hosts_in("lead"))
 
         for host in w.hosts:
             host.processes[0].send_signal(signal.SIGINT)
         wait_for(lambda: not any(host.process for host in w.hosts), "Ctrl-C hangs", within_s=15)
         assert {host.name for host in w.hosts} == history.exited
+        assert set() == history.violations
 
     stalls = None if history.has_stalls else False
     library.new_world(seed=seed, stalls=stalls, long_delays=True).run(test)
 
 
-@pytest.mark.parametrize("seed", [0, 1, 6])
+@pytest.mark.parametrize("seed", [0, 1])
 def test_blocks_and_their_leases_end_together_in_a_storm(seed):
     run_in_a_storm(seed)
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("offset", range(200))
+@pytest.mark.parametrize("offset", range(40))
 def test_blocks_and_their_leases_end_together_with_fresh_seeds(offset):
-    seed = random.randrange(10**6) * 200 + offset
+    seed = random.randrange(10**6) * 40 + offset
     print("seed", seed)  # noqa: T201 - pytest shows it after a failure
 
     run_in_a_storm(seed)

@@ -15,6 +15,8 @@ from leto_adapters.leases import LeaseLost
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 from tests.support.leases import FakeStore, in_virtual_time
 
+pytestmark = pytest.mark.extended
+
 NEVER_S = 1_000
 
 

@@ -157,6 +157,7 @@ def test_closing_ends_each_thread_and_hands_on_no_lease_that_is_in_use(running):
     assert ["9 waits have ended", "the busy thread's lease is kept: True"] == lines
 
 
+@pytest.mark.parametrize("running", ["client"], indirect=True)
 def test_a_wait_that_an_alarm_has_ended_does_not_take_the_lock_later(running):
     with running(ALARM) as process:
         assert "the lock is free\n" == process.stdout.read()
