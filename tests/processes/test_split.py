@@ -75,9 +75,9 @@ def test_a_split_first_names_everything_that_it_would_end(new_node, capsys):
 
     for text in refusal, capsys.readouterr().err:
         assert "but maxclients is 20" in text
-        assert "CLIENT TRACKING (1)" in text
-        assert "subscriptions to keyspace events (1)" in text
-        assert "without declaring a key (1), on keys such as cache:*" in text
+        assert "CLIENT TRACKING" in text
+        assert "subscriptions to keyspace events" in text
+        assert "without declaring a key, on keys such as cache:*" in text
 
 
 def test_every_kind_of_client_finds_all_keys(shards):

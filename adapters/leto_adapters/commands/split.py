@@ -302,7 +302,7 @@ def _describe_uses(infos: Sequence[NodeInfo]) -> list[str]:
     for name, (description, effect) in _FEATURES.items():
         calls, keys = _find_recent_calls(infos, _FEATURE_FIELD_PREFIX + name)
         if calls:
-            uses.append(f"{description} ({sum(calls.values())}){keys}. {effect}")
+            uses.append(f"{description}{keys}. {effect}")
     return uses
 
 

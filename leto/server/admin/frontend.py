@@ -151,6 +151,11 @@ class AdminFrontend:
     def reject_all(self, error: ErrorReply) -> None:
         """Fail the waiting requests that are not in the log's queues; this frontend has none."""
 
+    @property
+    def is_relaying(self) -> bool:
+        """True if this leader should pass on messages before it stops; this frontend has none."""
+        return False
+
     def begin_handover(self) -> None:
         """Finish the work that only this process can do, before it exits; here there is none."""
 

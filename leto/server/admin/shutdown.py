@@ -6,12 +6,14 @@ the connections without an error. The stop has three stages:
 
 1. Drain the clients. Their further input is ignored, and a client that only waits, as in BLPOP, is
    disconnected. Other nodes and an embedding program are still served.
-2. Drain the log. All new requests are rejected, and the queued writes are sent to the log.
+2. Drain the log. All new requests are rejected, and the queued writes are sent to the log. A leader
+   relays its Pub/Sub messages to the other shards.
 3. Transfer leadership (§3.10), and wait for the last replies.
 
 The whole stop takes at most `stop_within_us`, and the first two stages at most half of that. They
 are extended up to the reply deadline while the node is applying entries, because its clients are
-then about to get their replies. The last stage is extended while messages for other shards remain.
+then about to get their replies. The last two stages are extended while messages for other shards
+remain.
 """
 
 import enum
@@ -66,7 +68,9 @@ class Shutdown:
             else:
                 self._timer.set(self._exit_deadline)
             return
-        if now < self._started_at + self._limits.reply_within_us and self._is_applying():
+        is_relaying = self._stage is _Stage.DRAINING_LOG and self._frontend.is_relaying
+        is_progressing = is_relaying or self._is_applying()
+        if now < self._started_at + self._limits.reply_within_us and is_progressing:
             self._drain_deadline = max(self._drain_deadline, now + _POLL_INTERVAL_US)
         if now < self._drain_deadline and not self._is_drained():
             self._timer.set(self._drain_deadline)
@@ -87,7 +91,7 @@ class Shutdown:
         """Return whether the current draining stage has nothing left to wait for."""
         if self._stage is _Stage.DRAINING_CLIENTS:
             return self._frontend.clients.are_drained
-        return not self._log.batches.open_batch.command_count
+        return not (self._log.batches.open_batch.command_count or self._frontend.is_relaying)
 
     def _is_applying(self) -> bool:
         member = self._frontend.status.member

@@ -58,6 +58,15 @@ class MessageRelay:
         """True if messages are on their way to a shard that is not stalled."""
         return not all(queue.is_empty or queue.is_stalled for queue in self._queues.values())
 
+    @property
+    def is_relaying(self) -> bool:
+        """True if this node leads, and has such a backlog or entries that may add to it."""
+        if not self._queues:
+            return False
+        raft = self._cluster_view.raft
+        has_unapplied_entries = raft.last_applied < raft.last_log.index
+        return raft.role is RoleName.LEADER and (self.has_backlog or has_unapplied_entries)
+
     def info_fields(self) -> InfoFields:
         """Yield the relay's fields for INFO."""
         yield "relay_queue_bytes", sum([queue.size_bytes for queue in self._queues.values()])

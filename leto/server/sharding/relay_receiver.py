@@ -111,6 +111,7 @@ class RelayReceiver:
         self._is_split_imminent = is_split_imminent
         self._sources: dict[int, _Source] = {}  # by shard id
         self._streams: dict[ClientConnection, _Stream] = {}
+        self._is_closed = False
         self._timer = Timer(host.timers, self._advance)
 
     def serve(self, connection: ClientConnection, request: Request) -> None:
@@ -134,9 +135,18 @@ class RelayReceiver:
             connection.reply(help_or_error(request))
 
     def end_all(self, error: ErrorReply) -> None:
-        """End all streams, because this node no longer leads, or is stopping."""
+        """End all streams with this error."""
         for stream in list(self._streams.values()):
             self._end(stream, error)
+
+    def close(self) -> None:
+        """End all streams, and accept no more, because this node is about to exit.
+
+        That comes later than for clients. A stopping leader first relays its own messages, so two
+        of them would otherwise wait for each other.
+        """
+        self._is_closed = True
+        self.end_all(errors.STOPPING)
 
     # --- the beginning and the end of a stream ---
 
@@ -168,7 +178,8 @@ class RelayReceiver:
 
     def _check(self, stream: _Stream) -> ErrorReply | None:
         """Return the error if this node cannot accept the messages of a stream now."""
-        if rejection := self._log.admission.check_leader_command():
+        rejection = self._log.admission.check_leader_command()
+        if rejection is not None and (rejection != errors.STOPPING or self._is_closed):
             return rejection
         if stream.slots_end != self._own_slots.stop or self._is_split_imminent():
             return errors.SLOTS_CHANGED  # the new shard would miss the messages

@@ -150,21 +150,41 @@ def test_a_planned_change_of_a_leader_loses_nothing(divided, world, side, is_sto
     assert not any(each.event.startswith("Pub/Sub") for m in world.machines for each in m.logs)
 
 
-def test_the_next_leader_waits_for_the_backlog_of_one_that_stops(divided, world):
+@pytest.mark.parametrize(
+    "event_count", [10, *[pytest.param(n, marks=pytest.mark.thorough) for n in (0, 3, 20, 30, 45)]]
+)
+def test_the_leaders_of_both_shards_may_stop_at_once(divided, world, event_count):
+    leaders = divided.leader, divided.new_leader
+    followers = follower_in(divided.old), follower_in(divided.new)
+    subscribers = [subscribe(world, followers[1], "up"), subscribe(world, followers[0], "down")]
+    publishers = dict(zip(("up", "down"), map(world.client, followers), strict=True))
+
+    for number in range(20):
+        for channel, publisher in publishers.items():
+            publish(publisher, [number], channel=channel)
+        countdown = iter(range(event_count if number == 5 else 25))
+        world.step_until(lambda countdown=countdown: next(countdown, None) is None)
+        for leader in leaders if number == 5 else ():
+            leader.tell(StopRequested("SIGTERM"))
+    world.run(3_000)
+
+    assert all(leader.has_ended for leader in leaders)
+    assert [list(range(20))] * 2 == [numbers_at(subscriber) for subscriber in subscribers]
+
+
+def test_the_next_leader_waits_for_the_backlog_of_its_predecessor(divided, world):
     leader, subscriber = divided.leader, subscribe(world, divided.new_leader)
     publisher = world.client(follower_in(divided.old))
     hold_disks(divided.new)
     for number in range(10):
         assert 0 == publisher.execute(f"PUBLISH news {number}")
 
-    leader.ask_to_stop()
+    assert OK == divided.execute(leader, "RAFT TRANSFER")
     assert 0 == publisher.execute("PUBLISH news 10")
     world.run(150)
-    assert not leader.has_ended
     release_disks(divided.new)
     world.run(500)
 
-    assert leader.has_ended
     assert list(range(11)) == numbers_at(subscriber)
     assert "0" == divided.info(divided.new_leader)["relay_interruptions"]
 
