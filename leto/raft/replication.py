@@ -106,13 +106,10 @@ def _refresh_is_freeing_space(state: State, leader: Leader) -> bool:
     """Return whether full followers may use their reserved disk space for new entries.
 
     They may from the time that the leader accepts a deletion, until there is space again.
-    They also may if an entry cannot be committed without them: nothing can be read before a new
-    leader's no-op is committed, and a deletion may have to wait for all earlier entries.
+    They also may if there is no quorum without them. A new leader's no-op, a deletion or a change
+    of members can then be committed only when they have caught up.
     """
-    is_commit_blocked = state.commit_index < state.log.last.index and quorum_lacks_space(
-        state, leader
-    )
-    leader.is_freeing_space = is_commit_blocked or (
+    leader.is_freeing_space = quorum_lacks_space(state, leader) or (
         leader.is_freeing_space and check_disk_space(state, leader) is not None
     )
     return leader.is_freeing_space

@@ -30,7 +30,7 @@ def main(arguments: Sequence[str]) -> int:
                 or f"the shard of {options.name} has no leader: leto recover shows what to do"
             ) from error
         slots, is_database = leader.slots, "write_lock" in leader.info.fields
-        retry_until_done(lambda: _leave(leaders, options.name))
+        retry_until_done(lambda: _leave(leaders, options.name, leader.first_slot))
         if is_database:
             print(f"{options.name} is no longer a member. Remove it from peers= on all hosts")
         else:
@@ -42,10 +42,17 @@ def main(arguments: Sequence[str]) -> int:
     return subcommand.run("remove", remove)
 
 
-def _leave(leaders: LeaderFinder, name: str) -> None:
-    """Send LEAVE, unless an earlier attempt with an unknown outcome has succeeded."""
+def _leave(leaders: LeaderFinder, name: str, first_slot: int) -> None:
+    """Send LEAVE. Only its reply shows whether an earlier attempt has been committed."""
     try:
         leader = leaders.find_for_member(name)
-    except NoSuchMember:
-        return
-    leader.execute("LEAVE", name)
+    except NoSuchMember as error:
+        matches = [each for each in leaders.find_all() if each.first_slot == first_slot]
+        if not matches:
+            raise RetryLater(f"waiting for a leader in the shard of {name}") from error
+        leader = matches[0]
+    try:
+        leader.execute("LEAVE", name)
+    except Failed as failure:
+        if "no such member" not in str(failure):
+            raise

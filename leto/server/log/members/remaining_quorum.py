@@ -1,8 +1,4 @@
-"""The check that the voters which a change of members would leave can commit that change.
-
-Invariants:
-    1. A voter that does not respond may be removed whenever a quorum of the others responds.
-"""
+"""The check that the voters which a change of members would leave can commit that change."""
 
 from collections.abc import Iterable
 from functools import reduce
@@ -15,17 +11,12 @@ from leto.resp import ErrorReply
 
 
 def check_remaining_quorum(
-    status: Status,
-    changes: Iterable[ConfigurationChange],
-    *,
-    requested_at: Micros,
-    alive_since: Micros,
+    status: Status, changes: Iterable[ConfigurationChange], since: Micros
 ) -> ErrorReply | None:
     """Return an error if the changes would leave too few working voters, otherwise None.
 
-    A node that has been silent since `alive_since` counts as dead. A remaining voter must also have
-    responded after `requested_at`, because it may have died a moment before. One whose disk is too
-    full to follow the log counts only if all voters that leave are dead: they are of no more use.
+    A voter counts only if it has responded after `since`. One with a full disk must also have the
+    whole log, which it gets if the quorum needs it and the entries fit.
     """
     before = status.configuration
     after = reduce(Configuration.with_change, changes, before)
@@ -33,20 +24,14 @@ def check_remaining_quorum(
         return None  # the Raft core refuses such a change, or it is harmless
     responsive, working = {status.node_id}, {status.node_id}
     for follower in status.followers:
-        if _has_responded(follower, max(requested_at, alive_since)):
+        if _has_responded(follower, since):
             responsive.add(follower.node_id)
-            if not (follower.is_disk_full and follower.match_index < status.commit_index):
+            if not (follower.is_disk_full and follower.match_index < status.last_log.index):
                 working.add(follower.node_id)
-    dead = {
-        each.node_id
-        for each in status.followers
-        if each.last_ack_at <= alive_since or each.has_lost_entries
-    }
-    counted = responsive if set(before.voters) - set(after.voters) <= dead else working
-    if after.has_quorum(counted.__contains__):
+    if after.has_quorum(working.__contains__):
         return None
     return ErrorReply(
-        f"ERR the remaining voters would have no majority, because {_describe(after, responsive, counted)};"
+        f"ERR the remaining voters would have no majority, because {_describe(after, responsive, working)};"
         " nothing was changed"
     )
 
@@ -56,7 +41,7 @@ def _has_responded(follower: FollowerStatus, since: Micros) -> bool:
     return has_responded and not follower.has_lost_entries
 
 
-def _describe(configuration: Configuration, responsive: set[NodeId], counted: set[NodeId]) -> str:
+def _describe(configuration: Configuration, responsive: set[NodeId], working: set[NodeId]) -> str:
     """Name each voter that does not count, with the reason."""
     return " and ".join(
         [
@@ -64,6 +49,6 @@ def _describe(configuration: Configuration, responsive: set[NodeId], counted: se
             if member.node_id in responsive
             else f"{member.name} does not respond"
             for member in configuration.members
-            if member.is_voter and member.node_id not in counted
+            if member.is_voter and member.node_id not in working
         ]
     )

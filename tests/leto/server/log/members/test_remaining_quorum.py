@@ -70,3 +70,15 @@ def test_beside_a_full_voter_only_the_dead_one_can_be_removed(beside_full_follow
     assert refusal("id3 does not respond") == client.execute("LEAVE id2").message
     assert OK == client.execute("LEAVE id3")
     assert 1 == client.execute("DEL a")
+
+
+def test_a_dead_voter_stays_while_a_full_one_cannot_catch_up(world, beside_full_follower):
+    client, other = beside_full_follower
+    world.machines[1].tell(DiskSpaceMeasured(1_000))
+    other.kill()
+
+    reply = client.execute("LEAVE id3")
+    other.start()
+
+    assert refusal("the disk of id2 is full") == reply.message
+    assert 1 == client.execute("DEL a")
