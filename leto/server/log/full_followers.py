@@ -6,7 +6,7 @@ for that purpose, and which size the follower accepts.
 
 Invariants:
     1. These snapshots take at most a tenth of the leader's time, and at most a hundredth while the
-       data does not shrink and commits do not depend on them.
+       data is known not to shrink, and commits do not depend on them.
 """
 
 from functools import partial
@@ -22,7 +22,7 @@ from leto.server.log.raft_driver import RaftDriver
 from leto.server.log.storage import Storage
 
 _PAUSE_PER_DURATION: Final = 10
-# Data can shrink unnoticed, because an object has no known size, and files may keep theirs.
+# Even then, data may have been deleted: files can keep their size.
 _UNCHANGED_SIZE_PAUSE_FACTOR: Final = 10
 
 
@@ -76,11 +76,14 @@ class FullFollowers:
             self._raft_driver.request_snapshot(partial(self._on_done, now), needs_content=True)
 
     def _pause_us(self, data_bytes: int) -> Micros:
-        """Return how long to wait after the last snapshot, now that the data has this size."""
+        """Return how long to wait after the last snapshot, now that the data has this size.
+
+        An object reports the size 0, so it may have shrunk at any time.
+        """
         last_bytes, pause_us = self._last_data_bytes, _PAUSE_PER_DURATION * self._last_duration_us
         if last_bytes is not None and data_bytes < last_bytes:
             pause_us = pause_us * data_bytes // last_bytes  # the next one takes less time
-        elif last_bytes is not None and self._status.growth_refusal is None:
+        elif data_bytes and last_bytes is not None and self._status.growth_refusal is None:
             return _UNCHANGED_SIZE_PAUSE_FACTOR * max(pause_us, SNAPSHOT_REQUEST_INTERVAL_US // 2)
         return max(pause_us, SNAPSHOT_REQUEST_INTERVAL_US)
 
