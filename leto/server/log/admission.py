@@ -15,6 +15,8 @@ from leto.server.log.compat.unticketed_batches import all_support_tickets
 from leto.wire import NO_CLUSTER, BatchRejected, ForwardedBatch, RejectionCode
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from leto.raft.types import Micros, NodeId
     from leto.resp import ErrorReply
     from leto.server.host.turn import Turn
@@ -72,6 +74,8 @@ class AdmissionControl:
         self._leader_full_until: Micros = 0
         self._leader_full_error = errors.DISK_FULL
         self.policy: WritePolicy  # the frontend, which is built on this log; `ServerLoop` binds it
+        # Whether writes wait for a leader with disk space; `Availability` decides, and binds it.
+        self.awaits_next_leader: Callable[[], bool] = bool
 
     def on_boot(self, cluster_view: ClusterView) -> None:
         """Store the view of the booted node, which lets requests be admitted."""
@@ -169,7 +173,7 @@ class AdmissionControl:
         (`growth_refusal`), whether the leader has recently reported being full, and `maxmemory`.
         """
         refusal = self.cluster_view.raft.growth_refusal if self.cluster_view is not None else None
-        if refusal is not None:
+        if refusal is not None and not self.awaits_next_leader():
             return errors.from_refusal(refusal)
         if self._turn.now < self._leader_full_until:
             return self._leader_full_error

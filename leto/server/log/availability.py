@@ -62,6 +62,7 @@ class Availability:
         self._booted_at: Micros = 0
         # An index at which this node is a member. All that a predecessor has served precedes it.
         self._admitted_index: Index | None = None
+        admission.awaits_next_leader = self.awaits_next_leader
 
     @property
     def holds_requests(self) -> bool:
@@ -85,6 +86,12 @@ class Availability:
         """True if the leader has committed entries for which this node has no disk space."""
         view = self._admission.cluster_view
         return view is not None and self.lacks_space_for_log and view.raft.lag > 0
+
+    def awaits_next_leader(self) -> bool:
+        """Return whether this leader holds writes until a node with disk space takes over."""
+        view = self._admission.cluster_view
+        is_forwarding = self.holds_requests and self._admission.forwards_writes
+        return is_forwarding and view is not None and view.raft.is_leaving_full_disk
 
     def replaces_by_waiting(self, error: ErrorReply) -> bool:
         """Return whether an application's write is held instead of getting this error."""

@@ -142,6 +142,18 @@ def test_all_nodes_stay_ready_while_the_leader_rejects_new_data(world, first_ful
     assert [True] * 3 == [is_ready(machine) for machine in machines]
 
 
+def test_writes_wait_for_the_successor_of_a_full_leader(world):
+    leader, follower, _ = start(world)
+    assert OK == world.client(leader).execute("SET a 1")
+    fill_disk(world, leader)
+
+    writer, own_writer = connect(world, follower, ["INCR a"]) + connect(world, leader, ["INCR b"])
+    world.run(8_000)
+
+    assert [2] == writer.received()
+    assert ([], True) == (own_writer.received(), own_writer.is_closed)
+
+
 def test_by_default_a_full_follower_stays_ready_and_tells_its_waiting_clients(world):
     leader, full, _ = start(world, Limits())
     blocked = connect(world, full, *LISTENING[2:4], ["BLPOP jobs 2"])
