@@ -61,11 +61,15 @@ def variables_of(annotation: Type) -> dict[Any, Type]:
     return variables
 
 
-def wrapped_type(annotation: Type) -> Type | None:
-    """Return the type directly inside a wrapper or a recursive alias, and None for any other."""
+def wrapped_type(annotation: Type, *, keeps_quotes: bool = False) -> Type | None:
+    """Return the type directly inside a wrapper or a recursive alias, and None for any other.
+
+    The quoted names in an alias are evaluated, unless the caller `keeps_quotes`.
+    """
     origin = origin_of(annotation)
     if _is_alias(origin):
-        return substitute_type_variables(_value_of(origin), variables_of(annotation))
+        value = origin.__value__ if keeps_quotes else _value_of(origin)
+        return substitute_type_variables(value, variables_of(annotation))
     if getattr(origin, "__module__", None) in _TYPING_MODULES and origin is not annotation:
         return get_args(annotation)[0] if getattr(origin, "__name__", "") in _QUALIFIERS else None
     return None if isinstance(origin, type) else getattr(origin, "__supertype__", None)
@@ -136,9 +140,8 @@ def _value_of(alias: Type) -> Type:
     namespace = getattr(sys.modules.get(alias.__module__), "__dict__", {})
     parameters = {parameter.__name__: parameter for parameter in alias.__type_params__}
     with suppress(NameError):  # the codec then rejects the quoted name
-        return read_annotations(holder, include_extras=True, namespace=namespace | parameters)[
-            "value"
-        ]
+        hints = read_annotations(holder, include_extras=True, namespace=namespace | parameters)
+        return hints["value"]
     return alias.__value__
 
 

@@ -148,7 +148,8 @@ class _Describer:
         if annotation in self._open_aliases:
             return "scalar", annotation.__name__
         self._open_aliases.append(annotation)
-        shape = self.shape(wrapped_type(annotation))
+        # Stored schemas have JSON for a quoted name in a model, as in pydantic's `JsonValue`.
+        shape = self.shape(wrapped_type(annotation, keeps_quotes=self._is_in_model))
         self._open_aliases.pop()
         return shape
 

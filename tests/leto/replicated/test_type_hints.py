@@ -231,3 +231,27 @@ def test_recursive_generic_and_quoted_aliases_are_no_hazards(types, value):
 def test_an_alias_of_an_undefined_name_is_explained():
     with pytest.raises(NotPlain, match=r"App\.data: the type Missing is not defined at run time"):
         app("Data", types="type Data = list[Missing]")()
+
+
+def test_a_command_may_return_the_sets_of_a_field_as_a_wrapped_type():
+    source = (
+        APP
+        + """
+    @command
+    def everything(self) -> dict[str, wrap(set[str])]:
+        return self.data
+"""
+    )
+    scope = load(source.format(field="wrap(dict[str, set[str]])", effects=True, types=""))
+    log = EffectsLog(scope["App"]())
+    log.call("run", "data['desk'] = {'ann'}")
+
+    assert {"desk": {"ann"}} == log.call("everything")
+
+
+def test_a_quoted_name_in_a_model_is_described_as_in_earlier_releases():
+    types = "from pydantic import JsonValue\nclass Note(BaseModel, frozen=True): text: JsonValue"
+
+    schema = started(app("list[Note]", types=types)()).commands.schemas.own
+
+    assert "JsonValue" not in repr(schema.plain)
