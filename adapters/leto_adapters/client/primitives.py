@@ -19,7 +19,7 @@ from leto_adapters.client import scripts
 from leto_adapters.client.locks import POLL_INTERVAL_S
 from leto_adapters.client.session import Session
 from leto_adapters.leases import JobClaim, LeaseContext
-from leto_adapters.leases.claims import Outcome
+from leto_adapters.leases.claims import Outcome, delaying_holder_ids
 from leto_adapters.threads import Asynchronous
 
 T = TypeVar("T")
@@ -165,8 +165,16 @@ class Queue(Primitive, Generic[T]):
         )
 
     async def length(self) -> int:
-        """Return the number of waiting items, not counting those that workers have claimed."""
-        return int(await self._session.read("LLEN", self._name))
+        """Return the number of items that wait for a worker.
+
+        That includes jobs whose claim has expired, and failed jobs whose retry this connection has
+        delayed. Only `job` requeues them, so a worker that polls must see them.
+        """
+        keys = self._name, f"{self._name}:until"
+        delaying = delaying_holder_ids(self._session, self._name)
+        return int(
+            await self._session.read("EVAL_RO", scripts.COUNT_JOBS, len(keys), *keys, *delaying)
+        )
 
     def job(self, *, ttl_s: float = 30, timeout_s: float | None = None) -> LeaseContext[Job[T]]:
         """Return a context manager that waits for the next job and claims it during its block.

@@ -111,6 +111,18 @@ KEYS are the list of waiting jobs, the sorted set of lease deadlines, and the ha
 ARGV is the holder id and the TTL in milliseconds. `RENEW_JOB` and `FINISH_JOB` take the same KEYS.
 """
 
+COUNT_JOBS: Final = (
+    _NOW
+    + """
+local count = redis.call('LLEN', KEYS[1]) + redis.call('ZCOUNT', KEYS[2], '-inf', now)
+for _, id in ipairs(ARGV) do
+  if tonumber(redis.call('ZSCORE', KEYS[2], id) or 0) > now then count = count + 1 end
+end
+return count
+"""
+)
+"""The script that counts the waiting jobs, the expired claims, and the claims that ARGV names."""
+
 RENEW_JOB: Final = (
     _NOW
     + """

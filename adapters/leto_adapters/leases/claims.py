@@ -8,9 +8,8 @@ line, can share it.
 import enum
 import secrets
 from abc import ABC, abstractmethod
-from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 from weakref import WeakKeyDictionary
 
 ResultT = TypeVar("ResultT")
@@ -60,8 +59,30 @@ class Claim(ABC, Generic[ResultT]):
         """Give up all that the cluster may have granted, also to a request without an answer."""
 
 
-# For each owner, the last delay of each job that has failed, from the least recent failure on.
-_retry_delays_ms: WeakKeyDictionary[object, OrderedDict[Hashable, int]] = WeakKeyDictionary()
+class _JobId(NamedTuple):
+    queue_id: Hashable
+    number: int | None
+
+
+class _Failure(NamedTuple):
+    """A job's last failure: the claim that has failed, and the delay before the next attempt."""
+
+    holder_id: str
+    delay_ms: int
+
+
+# For each owner, the jobs that have failed, from the least recent failure on.
+_failures: WeakKeyDictionary[object, dict[_JobId, _Failure]] = WeakKeyDictionary()
+
+
+def delaying_holder_ids(owner: object, queue_id: Hashable) -> list[str]:
+    """Return the ids of the claims that `owner` has kept only to delay a failed job."""
+    failures = _failures.get(owner, {}).copy()  # the caller may be another thread
+    return [
+        failure.holder_id
+        for job, failure in failures.items()
+        if job.queue_id == queue_id and failure.delay_ms
+    ]
 
 
 class JobClaim(Claim[ResultT]):
@@ -79,7 +100,7 @@ class JobClaim(Claim[ResultT]):
         """Prepare a claim in the queue `queue_id` of `owner`, which is a session or a caller."""
         super().__init__(ttl_ms)
         self.job_number: int | None = None
-        self._delays_ms = _retry_delays_ms.setdefault(owner, OrderedDict())
+        self._failures = _failures.setdefault(owner, {})
         self._queue_id = queue_id
         self._may_have_job = False
 
@@ -105,7 +126,7 @@ class JobClaim(Claim[ResultT]):
     async def release(self, outcome: Outcome) -> None:
         """Delete the job, return it to the queue, or let it return after a delay."""
         if outcome is Outcome.DONE:
-            self._delays_ms.pop((self._queue_id, self.job_number), None)
+            self._failures.pop(_JobId(self._queue_id, self.job_number), None)
             await self.end_job(is_done=True)
         elif outcome is Outcome.FAILED and (delay_ms := self._count_failure()):
             await self.keep_job(delay_ms)
@@ -114,11 +135,10 @@ class JobClaim(Claim[ResultT]):
 
     def _count_failure(self) -> int:
         """Record that the job has failed, and return the delay before its next attempt."""
-        job = self._queue_id, self.job_number
-        last_ms = self._delays_ms.pop(job, None)
-        self._delays_ms[job] = delay_ms = (
-            0 if last_ms is None else min(2 * last_ms or _RETRY_DELAY_MIN_MS, _RETRY_DELAY_MAX_MS)
-        )
-        if len(self._delays_ms) > _FAILED_JOBS_MAX:
-            self._delays_ms.popitem(last=False)
+        job, delay_ms = _JobId(self._queue_id, self.job_number), 0
+        if last := self._failures.pop(job, None):
+            delay_ms = min(2 * last.delay_ms or _RETRY_DELAY_MIN_MS, _RETRY_DELAY_MAX_MS)
+        self._failures[job] = _Failure(self.holder_id, delay_ms)
+        if len(self._failures) > _FAILED_JOBS_MAX:
+            del self._failures[next(iter(self._failures))]
         return delay_ms

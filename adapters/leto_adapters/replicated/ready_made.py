@@ -13,7 +13,10 @@ from typing import Final, Generic, TypeVar, overload
 import attrs
 
 from leto.replicated import command
+from leto.replicated.machine import context_of
+from leto.replicated.working_copies import is_in_command
 from leto_adapters.leases import JobClaim, LeaseContext
+from leto_adapters.leases.claims import delaying_holder_ids
 from leto_adapters.replicated.machine import Machine
 
 K = TypeVar("K")
@@ -167,8 +170,19 @@ class Queue(Machine, Generic[T]):
         return self.last
 
     def __len__(self) -> int:
-        """Return the number of waiting items, not counting those that workers have claimed."""
-        return len(self.waiting)
+        """Return the number of items that wait for a worker.
+
+        Outside a command, that includes jobs whose claim has expired, and failed jobs whose retry
+        this process has delayed. Only `job` requeues them, so a worker that polls must see them.
+        """
+        if context_of(self).caller is None or is_in_command():
+            return len(self.waiting)
+        now_ms = self._caller.log_time.now_ms
+        delaying = set(delaying_holder_ids(self._caller, id(self)))
+        claims = self.taken.copy().items()
+        return len(self.waiting) + sum(
+            key in delaying or job.until_ms <= now_ms for key, job in claims
+        )
 
     @command
     def put(self, item: T) -> int:

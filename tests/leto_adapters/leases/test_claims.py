@@ -121,6 +121,56 @@ def test_a_failing_job_lets_later_jobs_run_and_is_retried_less_and_less(library)
     assert pytest.approx([0, 0.5, 1, 2], abs=0.2) == [b - a for a, b in pairwise(times_s)]
 
 
+async def length_of(queue):
+    return await queue.length() if hasattr(queue, "length") else len(queue)
+
+
+def test_a_worker_that_drains_the_queue_waits_for_its_delayed_job(library):
+    attempts, ended = [], []
+
+    async def drain(_app, _counter, queue):
+        await queue.put("mail")
+        while await length_of(queue):
+            with suppress(OSError):
+                async with queue.job() as job:
+                    attempts.append(job.item)
+                    assert 0 == await length_of(queue)
+                    if len(attempts) < 4:
+                        raise OSError
+        ended.append(True)
+
+    def test(w):
+        start_all(w, library, drain, idle, idle)
+        wait_for(lambda: ended, "the queue never becomes empty")
+
+    run(library, test)
+
+    assert 4 * ["mail"] == attempts
+
+
+def test_the_length_includes_the_job_of_a_dead_worker(library):
+    workers, lengths = [], [None]
+
+    async def work(_app, _counter, queue):
+        await queue.put("mail")
+        async with queue.job(ttl_s=1):
+            workers.append(socket.gethostname())
+            await asyncio.Event().wait()
+
+    async def poll(_app, _counter, queue):
+        while True:
+            lengths.append(await length_of(queue))
+            await asyncio.sleep(0.25)
+
+    def test(w):
+        start_all(w, library, work, poll, idle)
+        wait_for(lambda: workers and lengths[-1] == 0, "no worker gets the job")
+        w.host(workers[0]).kill()
+        wait_for(lambda: lengths[-1] == 1, "a worker that polls never sees the job", within_s=10)
+
+    run(library, test)
+
+
 def test_an_idle_worker_gets_the_job_of_a_dead_one_that_it_never_saw_waiting(library):
     workers = []
 
