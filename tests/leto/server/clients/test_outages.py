@@ -91,7 +91,7 @@ def test_a_full_follower_holds_and_closes_its_applications(world, is_log_growing
         assert OK == world.client(leader).execute("SET other value")
 
     clients += connect(
-        world, full, ["INCR a"], *WAITING[3:], *LISTENING[2:4], ["SADD set" + " x" * 20_000]
+        world, full, ["INCR a"], *WAITING[4:], *LISTENING[2:4], ["SADD set" + " x" * 20_000]
     )
     world.run(5_000)
     closed_early = [client for client in clients if client.is_closed]
@@ -113,6 +113,19 @@ def test_a_full_follower_still_reads_and_deletes_during_its_outage(world):
     world.run(500)
 
     assert [b"1", 1, None] == client.received()
+
+
+def test_a_script_at_a_full_follower_deletes_or_is_closed(world):
+    leader, full, _ = start(world)
+    assert OK == world.client(leader).execute("SET a 1")
+    fill_disk(world, full)
+
+    deleting, adding = connect(world, full, ["EVAL return(redis.call('DEL','a')) 0"], WAITING[3])
+    world.run(500)
+
+    assert [1] == deleting.received()
+    assert ([], True) == (adding.received(), adding.is_closed)
+    assert world.client(leader).execute("GET c") is None
 
 
 def test_a_write_that_waits_for_disk_space_keeps_its_place(world):
