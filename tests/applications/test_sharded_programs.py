@@ -154,9 +154,11 @@ const port = Number(new URL(process.env.LETO).port);
 for (const ns of ["{a}rsmq", "{b}rsmq"]) {
   const rsmq = new RedisSMQ({ host: "127.0.0.1", port, ns }), qname = `jobs${port}`;
   await rsmq.createQueueAsync({ qname });
-  await rsmq.sendMessageAsync({ qname, message: "42" });
-  const { id, message } = await rsmq.receiveMessageAsync({ qname });
-  console.log(message * await rsmq.deleteMessageAsync({ qname, id }));
+  const id = await rsmq.sendMessageAsync({ qname, message: "hello" });
+  // The script that receives declares times as keys, which a Redis Cluster rejects too.
+  const error = await rsmq.receiveMessageAsync({ qname }).catch((error) => error);
+  if (error.code !== "CROSSSLOT") throw error;
+  console.log(42 * await rsmq.deleteMessageAsync({ qname, id }));
 }
 process.exit(0);
 """
@@ -166,7 +168,7 @@ process.exit(0);
 @pytest.mark.parametrize(
     "program, result_count",
     [(BULLMQ_PROGRAM, 4), (BULLMQ_FLOWS_PROGRAM, 2), (RSMQ_PROGRAM, 2)],
-    ids=["BullMQ", "BullMQ's flows", "rsmq"],
+    ids=["BullMQ", "BullMQ's flows", "rsmq's producers"],
 )
 def test_queues_with_hash_tags_work_at_every_node(urls, node_js, node, program, result_count):
     with redis.Redis.from_url(urls[node]) as client:
