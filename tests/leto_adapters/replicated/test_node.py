@@ -290,7 +290,7 @@ async def test_a_command_on_which_the_machine_raises_fails_alone(place, monkeypa
     monkeypatch.setattr(Ledger, "apply", apply)
     async with place.open("a") as a, place.open("b", join="a") as b:
         assert b"1" == await insist(lambda: a.propose(b"1"))
-        with pytest.raises(CommandFailed, match=r"ValueError: invalid literal .*test_replicated"):
+        with pytest.raises(CommandFailed, match=r"ValueError: invalid literal .*test_node"):
             await a.propose(b"two")
         assert b"3" == await a.propose(b"3")
         assert [b"1", b"3"] == await a.query(lines) == await b.query(lines)
