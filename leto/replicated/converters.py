@@ -28,6 +28,7 @@ from zoneinfo import ZoneInfo
 
 from cattrs import Converter
 from cattrs.preconf.json import make_converter
+from sortedcontainers import SortedDict
 
 from leto.levels import (
     EXACT_EFFECTS_LEVEL,
@@ -156,6 +157,24 @@ def _make_mapping_decoder(annotation: Type, converter: Converter) -> DecodeHook:
     return decode
 
 
+def _is_sorted_dict(annotation: Type) -> bool:
+    return origin_of(annotation) is SortedDict
+
+
+def _make_sorted_dict_decoder(annotation: Type, converter: Converter) -> DecodeHook:
+    """Return a hook for a `SortedDict` that is one value, and so is stored as a JSON object.
+
+    It also reads the pairs that a field has stored before its type got a wrapper.
+    """
+    decode_object = converter.gen_structure_mapping(annotation)
+
+    def decode(plain: Any, _: Type) -> object:  # noqa: ANN401 - plain data
+        has_pairs = type(plain) is list and all(type(key) is str for key, _ in plain)
+        return decode_object(dict(plain) if has_pairs else plain, annotation)
+
+    return decode
+
+
 # --- dates and times -------------------------------------------------------------------------
 
 
@@ -214,6 +233,7 @@ def create_converter(level: int) -> Converter:
     converter = make_converter()
     converter.register_unstructure_hook_factory(_is_mapping, _make_mapping_encoder)
     converter.register_structure_hook_factory(_is_mapping, _make_mapping_decoder)
+    converter.register_structure_hook_factory(_is_sorted_dict, _make_sorted_dict_decoder)
     for cls in (int, float, str, bool, NoneType):
         _register_scalar(converter, cls)
     converter.register_structure_hook(bytes, _decode_bytes)

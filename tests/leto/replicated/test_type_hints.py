@@ -61,6 +61,14 @@ def test_a_wrapped_collection_is_logged_as_one_value():
     assert b'{"data":["=",[["tea",1],["mate",2]]]}' in b"".join(request)
 
 
+def test_a_wrapped_sorted_dict_is_logged_as_the_object_that_leto_0_7_reads():
+    log = EffectsLog(app("wrap(SortedDict[str, int]) = SortedDict()")())
+
+    [request] = log.prepare(log.request("run", "data['tea'] = 1"))
+
+    assert b'{"data":["=",{"tea":1}]}' in b"".join(request)
+
+
 @pytest.mark.parametrize("effects", [False, True])
 @pytest.mark.parametrize(
     "field, expected",
@@ -140,6 +148,13 @@ EDITS = {
         [
             "data += [{1: set(range(250))}, {}]",
             "data[0][1].remove(3); data[1][2] = {5}; data.pop()",
+        ],
+    ),
+    "sorted dict": (
+        "{}[SortedDict[str, list[int]]] = SortedDict()",
+        [
+            "data.update({str(key): [key] for key in range(250)})",
+            "data['3'].append(1); del data['7']",
         ],
     ),
     "heap": (
