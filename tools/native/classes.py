@@ -240,6 +240,8 @@ def _field(node: ast.stmt) -> _Field:
         options = _options(value, _FIELD_OPTIONS)
     else:
         options = {"default": ast.unparse(value)}
+    if options.get("default", "").startswith("attrs.Factory("):
+        raise NotTranslated(f"{ast.unparse(node)}: write attrs.field(factory=...)")
     return _Field(ast.unparse(node.target), ast.unparse(node.annotation), options)
 
 

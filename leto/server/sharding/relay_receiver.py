@@ -76,7 +76,7 @@ class _Stream:
     term: Term
     slots_end: int
     registration: PendingAdminReply
-    waiting: deque[PendingAdminReply] = attrs.Factory(deque)  # not submitted yet
+    waiting: deque[PendingAdminReply] = attrs.field(factory=deque)  # not submitted yet
     has_messages: bool = False
     error: ErrorReply | None = None  # why this node ends the stream
 

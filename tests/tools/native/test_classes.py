@@ -135,6 +135,7 @@ def test_and_refuses_what_it_refused(plain, written, call):
         "import attrs\n@attrs.define(slots=False)\nclass A:\n    a: int\n",
         "import attrs\n@attrs.define\nclass A(B):\n    a: int\n",
         "import attrs\n@attrs.define\nclass A:\n    a: int = attrs.field(metadata={})\n",
+        "import attrs\n@attrs.define\nclass A:\n    a: list = attrs.Factory(list)\n",
         (
             "import attrs\n@attrs.define\nclass A:\n    a: int = attrs.field()\n"
             "    @a.default\n    def _one(self):\n        return 1\n"
