@@ -5,7 +5,8 @@ It sends one batch at a time, as a pipeline of `RAFT RELAY`. `relay_receiver` is
 explains the protocol. A node of release 0.7 or older does not know `RAFT RELAY FROM`. It replies
 before it commits, and may accept a message after rejecting an earlier one.
 
-A shard is *stalled* if it has accepted nothing for `_STALL_US`. Until then, a full queue holds up
+A shard is *stalled* if it has accepted nothing for `_STALL_US`, unless it is merely slow: it still
+answers gossip, and its first batch since then is in flight. Until it stalls, a full queue holds up
 this shard's writes, and no message is dropped. From then on, writes continue, and the queue drops
 its oldest messages to stay within its limits.
 
@@ -36,6 +37,7 @@ _FULL_BYTES: Final = 2 * 1024 * 1024
 _STALLED_BYTES_MAX: Final = 32 * 1024 * 1024
 _STALLED_AGE_MAX_US: Final = 10_000_000
 _STALL_US: Final = 2_000_000
+_SILENCE_US: Final = 3_000_000  # the interval of gossip, plus its timeout
 _MESSAGE_BYTES: Final = 250  # the memory of a queued message, apart from its channel and its text
 _BATCH_BYTES_MAX: Final = 512 * 1024
 _BATCH_MESSAGES_MAX: Final = 1_000  # a node reads that many requests without replying
@@ -87,6 +89,7 @@ class RelayQueue:
         self._waiting: deque[Message] = deque()
         self._batch: list[Message] = []  # in flight
         self._waiting_since: Micros | None = None  # for the other shard to accept a message
+        self._has_failed = False  # the last batch was not accepted as a whole
         self._connection: ShardConnection | None = None
         self._connected_slots = slots
         self._keeps_order = False  # the other node has accepted RAFT RELAY FROM
@@ -101,9 +104,13 @@ class RelayQueue:
 
     @property
     def is_stalled(self) -> bool:
-        """True if the other shard has accepted nothing for a while."""
-        since = self._waiting_since
-        return since is not None and self._turn.now - since >= _STALL_US
+        """True if the other shard has accepted nothing for a while, and is not merely slow."""
+        since, now = self._waiting_since, self._turn.now
+        if since is None or now - since < _STALL_US:
+            return False
+        is_silent = now - self.remote.leader_seen_at >= _SILENCE_US
+        is_hopeless = self._has_failed or now - since >= _STALLED_AGE_MAX_US
+        return is_silent or is_hopeless or not self._batch
 
     @property
     def is_full(self) -> bool:
@@ -179,11 +186,12 @@ class RelayQueue:
         self._on_change()
 
     def _has_timed_out(self, connection: ShardConnection) -> bool:
-        """Return whether to give up on a request. A shard that reports a backlog gets more time."""
+        """Return whether to give up on a request. A shard that answers gossip gets more time."""
         leader, now = self.remote.confirmed_leader, self._turn.now
         if leader is not None and leader.inner_address != connection.address:
             return now - self._sent_at >= _STALL_US
-        return now - max(self._sent_at, self.remote.busy_at or 0) >= _RESPONSE_TIMEOUT_US
+        seen_at = min(self.remote.leader_seen_at, self._sent_at + _RESPONSE_TIMEOUT_US)
+        return now - max(self._sent_at, seen_at, self.remote.busy_at or 0) >= _RESPONSE_TIMEOUT_US
 
     def _connect_or_send(self) -> None:
         """Send the next batch if the connection leads to the shard's leader, or else replace it."""
@@ -274,10 +282,11 @@ class RelayQueue:
             queue.put_back(batch[final_count:])
         if relayed_count:
             self._waiting_since = self._turn.now if self._waiting else None
-        if relayed_count == len(batch):
-            self._retry_us = _RETRY_MIN_US
-        else:
+        self._has_failed = relayed_count < len(batch)
+        if self._has_failed:
             self._disconnect()
+        else:
+            self._retry_us = _RETRY_MIN_US
         self._on_change()
 
     def _count_final(self, sent_count: int, replies: Sequence[bytes]) -> int:
@@ -293,7 +302,11 @@ class RelayQueue:
         if not self.is_stalled:
             return
         waiting, cutoff, count = self._waiting, self._turn.now - _STALLED_AGE_MAX_US, 0
-        while waiting and (self.size_bytes > _STALLED_BYTES_MAX or waiting[0][0] <= cutoff):
+        # A slow shard's messages may be old already when it stalls for a moment.
+        is_gone = (self._waiting_since or 0) <= cutoff
+        while waiting and (
+            self.size_bytes > _STALLED_BYTES_MAX or (is_gone and waiting[0][0] <= cutoff)
+        ):
             self.size_bytes -= _size_of(waiting.popleft())
             count += 1
         self._lose(count, "that shard does not accept them")

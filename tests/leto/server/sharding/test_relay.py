@@ -80,6 +80,22 @@ def test_a_slow_shard_holds_up_publishers_and_gets_all_their_messages(divided, w
     assert 0 == lost_count(divided, divided.leader)
 
 
+def test_a_shard_that_needs_seconds_for_a_batch_still_holds_up_publishers(divided, world):
+    subscriber, publisher = subscribe(world, divided.new_leader), world.client(divided.leader)
+    hold_disks(divided.new)
+
+    for number in range(40):
+        publisher.send(f"PUBLISH news {number}{PADDING}")
+        world.run(2)
+    world.run(2_600)
+    early_count = len(publisher.received())
+    release_disks(divided.new)
+    world.run(1_500)  # it elects a leader
+
+    assert early_count < 30
+    assert list(range(40)) == numbers_at(subscriber)
+
+
 def test_messages_travel_in_batches(divided, world):
     subscriber, index = subscribe(world, divided.new_leader), divided.new_leader.raft.commit_index
 
@@ -119,7 +135,7 @@ def test_a_frozen_shard_delays_publishers_once_and_its_losses_are_counted(
     world.run(15_000)
 
     assert [0] * 80 == replies
-    assert 1_500 < waited_ms < 2_500
+    assert 1_500 < waited_ms < 3_500
     assert queue_bytes <= 3_000_000
     assert 80 == lost_count(divided, leader)
 
