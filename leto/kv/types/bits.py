@@ -55,7 +55,14 @@ def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     byte_index, mask = offset // 8, 0x80 >> offset % 8
     byte = _read_byte(value, byte_index)
     new_byte = byte | mask if bit_text == b"1" else byte & ~mask
-    write_range(keyspace, key, value, byte_index, bytes((new_byte,)))
+    # As in Redis, WATCH ignores a write that changes nothing, which Bloom filters often make.
+    is_unchanged = new_byte == byte and byte_index < len(value)
+    spared_watches = keyspace.watches.pop(key, None) if is_unchanged else None
+    try:
+        write_range(keyspace, key, value, byte_index, bytes((new_byte,)))
+    finally:
+        if spared_watches is not None:
+            keyspace.watches[key] = spared_watches
     return int(byte & mask > 0)
 
 

@@ -310,6 +310,13 @@ def test_a_write_that_leaves_a_watched_key_alone_does_not_matter(world, client, 
     assert [OK, QUEUED, (OK,)] == replies_to(client, "MULTI", "SET done 1", "EXEC")
 
 
+@pytest.mark.parametrize("bits, reply", [("0", (OK,)), ("010", None)])
+def test_setbit_counts_only_if_it_changes_something(client, bits, reply):
+    replies_to(client, "SET a a", "WATCH a", *[f"SETBIT a 0 {bit}" for bit in bits])
+
+    assert [OK, QUEUED, reply] == replies_to(client, "MULTI", "SET done 1", "EXEC")
+
+
 def test_the_clients_own_pipelined_changes_count(client):
     replies = replies_to(client, "WATCH a", "SET a 1", "DEL a", "MULTI", "PING", "EXEC", "PING")
 
