@@ -37,9 +37,13 @@ class ProxiedScripts:
 
     def remember(self, command: Request) -> None:
         """Cache the script of an EVAL. Ignore any other command."""
-        if command[0].upper() != b"EVAL" or len(command[1]) > _CACHE_BYTES_MAX // 2:
+        if command[0].upper() == b"EVAL":
+            self._add(command[1])
+
+    def _add(self, source: bytes) -> None:
+        if len(source) > _CACHE_BYTES_MAX // 2:
             return
-        source, digest = command[1], sha1_hex(command[1])
+        digest = sha1_hex(source)
         if self._sources.pop(digest, None) is None:
             self._size_bytes += _SCRIPT_BYTES + len(source)
         self._sources[digest] = source
@@ -52,7 +56,9 @@ class ProxiedScripts:
             return
         for command in commands:
             if command[0].upper() == b"EVAL" and _COMPILE_ERROR not in reply:
-                self.remember(command)
+                self._add(command[1])
+            elif command[0].upper() == b"SCRIPT" and sha1_hex(command[-1]) in reply:
+                self._add(command[-1])  # a SCRIPT LOAD that has succeeded
 
     def clear(self) -> None:
         """Forget all scripts, because this shard has, or may have, executed SCRIPT FLUSH."""

@@ -55,8 +55,8 @@ class MessageRelay:
 
     @property
     def has_backlog(self) -> bool:
-        """True if messages are on their way to a shard that is not stalled."""
-        return not all(queue.is_empty or queue.is_stalled for queue in self._queues.values())
+        """True if messages are on their way to a shard that may yet accept them."""
+        return any(queue.has_backlog for queue in self._queues.values())
 
     @property
     def is_relaying(self) -> bool:

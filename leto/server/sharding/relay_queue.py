@@ -108,9 +108,17 @@ class RelayQueue:
         since, now = self._waiting_since, self._turn.now
         if since is None or now - since < _STALL_US:
             return False
-        is_silent = now - self.remote.leader_seen_at >= _SILENCE_US
-        is_hopeless = self._has_failed or now - since >= _STALLED_AGE_MAX_US
-        return is_silent or is_hopeless or not self._batch
+        return self._has_failed or now - since >= _STALLED_AGE_MAX_US or not self._expects_replies
+
+    @property
+    def has_backlog(self) -> bool:
+        """True if messages remain, and waiting may get them delivered."""
+        return self._expects_replies or not (self.is_empty or self.is_stalled)
+
+    @property
+    def _expects_replies(self) -> bool:
+        """True if a batch is in flight to a shard that answers gossip."""
+        return bool(self._batch) and self._turn.now - self.remote.leader_seen_at < _SILENCE_US
 
     @property
     def is_full(self) -> bool:
@@ -244,6 +252,8 @@ class RelayQueue:
             self._disconnect()
         else:
             self._keeps_order = response[0].startswith(b"+")
+            if self.is_empty:  # the shard is back, and the next message must not find it stalled
+                self._waiting_since, self._has_failed = None, False
             self._timer.set_if_earlier(self._turn.now)
 
     def _disconnect(self) -> None:

@@ -47,7 +47,7 @@ class RelayStats:
         unlogged, self._unlogged = self._unlogged, {}
         for (slots_text, reason), count in unlogged.items():
             self._turn.log_warning(
-                "Pub/Sub messages between shards are lost",
+                "Pub/Sub messages between shards may be lost",
                 messages=count,
                 to_slots=slots_text,
                 reason=reason,

@@ -11,7 +11,7 @@ from leto.server.world import Dial, StopRequested
 
 pytestmark = pytest.mark.extended
 
-LOSS = "Pub/Sub messages between shards are lost"
+LOSS = "Pub/Sub messages between shards may be lost"
 PADDING = "x" * 100_000  # about 20 such messages fill a queue
 
 
@@ -244,6 +244,23 @@ def test_a_message_with_an_unknown_outcome_is_not_sent_again(divided, world):
 
     assert [1, 2] == numbers_at(subscriber)
     assert 1 == lost_count(divided, divided.leader)
+
+
+def test_a_loss_long_ago_does_not_make_a_shard_count_as_stalled(divided, world):
+    leader = divided.new_leader
+    leader.holds_disk = True
+    divided.execute(divided.leader, "PUBLISH news 0")
+    world.run(10)
+    leader.kill()
+    world.run(3_000)
+    hold_disks([machine for machine in divided.new if machine is not leader])
+    publisher = world.client(divided.leader)
+
+    for number in range(40):
+        publisher.send(f"PUBLISH news {number}{PADDING}")
+        world.run(2)
+
+    assert len(publisher.received()) < 30
 
 
 def test_a_rejected_message_is_sent_again_in_its_place(divided, world):
