@@ -140,6 +140,21 @@ def test_a_command_costs_what_it_examines(subjects, base_lines, case):
     assert {} == {form: counts for form, counts in excess.items() if counts}
 
 
+@pytest.mark.parametrize("command", ["MSET {pairs}", "MSETEX {count} {pairs} EX 99", "DEL {pairs}"])
+def test_the_events_of_a_command_cost_the_same_for_each_of_its_keys(command):
+    node = CountedNode()
+    node.execute("CONFIG SET notify-keyspace-events KEA")
+
+    def count_lines(key_count):
+        pairs = " ".join(f"k{number} 1" for number in range(key_count))
+        node.execute(f"MSET {pairs}")
+        return node.cost_of(
+            lambda: node.execute(command.format(count=key_count, pairs=pairs))
+        ).lines
+
+    assert count_lines(200) < 4.2 * count_lines(50)
+
+
 def test_every_command_has_a_case():
     requests = [to_request(case.command) for case in CASES]
     tested = {command_for(request).subcommand_of(request).name for request in requests}
