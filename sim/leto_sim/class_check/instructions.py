@@ -23,7 +23,7 @@ from leto_sim.hosts.current import outside
 from leto_sim.hosts.frames import module_of, package_of
 from leto_sim.hosts.isolation.marshalling import is_user_module
 from leto_sim.hosts.points import is_called_by_c
-from leto_sim.hosts.tracing import TRACING
+from leto_sim.hosts.tracing import TRACING, contains_loop
 
 _Tracer: TypeAlias = Callable[[FrameType, str, Any], Any]
 
@@ -35,7 +35,6 @@ _OPAQUE_PACKAGES: Final = {"_frozen_importlib", "abc", "importlib", "leto_sim", 
 _ENTRIES: Final = {"SimulatedThread._run", "Thread.run", "Timer.run", "_apply", "consume", "finish"}
 _CALLS: Final = {"BEFORE_WITH", "CALL", "CALL_FUNCTION_EX", "CALL_KW", "RESUME"}
 _STORES: Final = {"STORE_ATTR", "STORE_DEREF", "STORE_GLOBAL", "STORE_SLICE", "STORE_SUBSCR"}
-_BACKWARD_JUMPS: Final = {number for name, number in dis.opmap.items() if "JUMP_BACKWARD" in name}
 
 
 class Listener(Protocol):
@@ -71,7 +70,7 @@ class InstructionTracer:
             if _is_opaque(frame):
                 return None
             code, listener = frame.f_code, self._listener
-            frame.f_trace_lines = has_loop = _has_loop(code.co_code)
+            frame.f_trace_lines = has_loop = contains_loop(code.co_code)
             if listener is None or not listener.wants_instructions(code):
                 return self._frame_tracer({}) if has_loop else _ignore
             points = _points_of(code, is_own=is_user_code(frame))
@@ -112,11 +111,6 @@ def _is_opaque(frame: FrameType) -> bool:
 
 def _ignore(_frame: FrameType, _event: str, _argument: object) -> None:
     """Be the tracer of a frame without points, which shows its callees that it is not opaque."""
-
-
-@lru_cache(maxsize=4_096)
-def _has_loop(bytecode: bytes) -> bool:
-    return not _BACKWARD_JUMPS.isdisjoint(bytecode[::2])
 
 
 def _guarded(tracer: _Tracer) -> _Tracer:

@@ -8,19 +8,22 @@ A census does not change the order of threads. But it keeps some objects alive f
 verdict of its run is ignored.
 """
 
+import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from traceback import walk_stack
 from types import FrameType
 from typing import Final, NamedTuple, TypeAlias
 
 from leto.raft.types import Micros
 from leto_sim.hosts.accesses import Accesses, AccessFinder
 from leto_sim.hosts.current import outside
-from leto_sim.hosts.frames import SourceLine, module_of
+from leto_sim.hosts.frames import SourceLine, is_internal, module_of, package_of
 from leto_sim.hosts.hangs import describe_threads
 from leto_sim.hosts.points import SEND, Point
 from leto_sim.hosts.run_queue import READY_US
 from leto_sim.hosts.threads import BaseProcess, PointKind, SimulatedThread
+from leto_sim.hosts.tracing import contains_loop
 from leto_sim.world.time import SECOND
 
 ThreadId: TypeAlias = tuple[int, int]
@@ -29,6 +32,7 @@ ThreadId: TypeAlias = tuple[int, int]
 TIMER_MAX_US: Final = 30 * SECOND
 """The longest timer that a hold outlasts."""
 
+_PAUSES: Final = {"Condition.wait", "Event.wait"}
 _NEARBY_STEPS: Final = 50  # of a stalled thread, before and after the stall
 
 
@@ -63,6 +67,7 @@ class Sleeper(NamedTuple):
 
     place: str
     remaining_us: Micros
+    is_periodic: bool
 
 
 class Census:
@@ -162,7 +167,10 @@ class Census:
             if is_new and other.timer_us is not None:
                 with outside():
                     place = "".join([*describe_threads([other])][1:2]).strip()
-                self.sleepers[identify(other)] = Sleeper(place, other.timer_us - now_us)
+                remaining_us = other.timer_us - now_us
+                self.sleepers[identify(other)] = Sleeper(
+                    place, remaining_us, _seems_periodic(other)
+                )
 
 
 def identify(thread: SimulatedThread) -> ThreadId:
@@ -192,6 +200,17 @@ def timers_to_outlast(processes: Sequence[BaseProcess]) -> set[Micros]:
 def _live_threads(processes: Sequence[BaseProcess]) -> Iterator[SimulatedThread]:
     live = (process for process in processes if not process.has_ended)
     return (thread for process in live for thread in process.threads if not thread.is_done)
+
+
+def _seems_periodic(thread: SimulatedThread) -> bool:
+    """Return whether a waiting thread is a `Timer`, or pauses in a loop without expecting data."""
+    innermost = sys._current_frames()[thread.real_thread.ident or 0]  # noqa: SLF001 - documented
+    for frame, _ in walk_stack(innermost):
+        if not is_internal(frame):
+            return contains_loop(frame.f_code.co_code)
+        if package_of(frame) != "leto_sim" and frame.f_code.co_qualname not in _PAUSES:
+            return frame.f_code.co_qualname == "Timer.run"
+    return False
 
 
 def _waits_for_threads(thread: SimulatedThread) -> bool:

@@ -16,6 +16,7 @@ TRACING: Final = simulator_step("tracing a thread", RecursionError)
 _MONITORING: Final[Any] = getattr(sys, "monitoring", None)  # new in Python 3.12
 _TOOL_IDS: Final = (4, 3)  # those that Python has not assigned to a kind of tool
 _STORES: Final = {"STORE_ATTR", "STORE_DEREF", "STORE_GLOBAL", "STORE_SUBSCR"}
+_BACKWARD_JUMPS: Final = {number for name, number in dis.opmap.items() if "JUMP_BACKWARD" in name}
 
 
 class Selected(NamedTuple):
@@ -45,6 +46,11 @@ def find_updates(code: CodeType) -> Collection[int]:
                 offsets.add(after_call)
             after_call, has_operator = None, False
     return offsets
+
+
+@lru_cache(maxsize=4_096)
+def contains_loop(bytecode: bytes) -> bool:
+    return not _BACKWARD_JUMPS.isdisjoint(bytecode[::2])
 
 
 @lru_cache(maxsize=8_192)

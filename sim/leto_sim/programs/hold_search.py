@@ -212,8 +212,9 @@ class HoldSearch:
         self._totals.notices_by_topic[f"hold {len(self._noticed)}"] = "\n".join([headline, *rows])
 
     def _note_sleepers(self, tried: Sequence[Candidate], untried: Sequence[Candidate]) -> None:
-        """Say so if a background thread has not woken up at each line of the others."""
-        distant = [sleeper for sleeper in self._sleepers if sleeper.remaining_us > TIMER_MAX_US]
+        """Say so if a periodic thread has not woken up at each line of the others."""
+        periodic = [sleeper for sleeper in self._sleepers if sleeper.is_periodic]
+        distant = [sleeper for sleeper in periodic if sleeper.remaining_us > TIMER_MAX_US]
         missed = {one.step.site for one in untried if one.step.precedes_timer}
         missed -= {one.step.site for one in tried}
         if distant:
@@ -222,11 +223,11 @@ class HoldSearch:
                 " middle of another's work, so a race with it is missed: shorten its interval, or"
                 f" use check_class. It waits at {distant[0].place}"
             )
-        elif self._sleepers and missed:
+        elif periodic and missed:
             self._totals.notices_by_topic["sleeper"] = (
-                f"a thread with a timer has not woken up at {pluralize(len(missed), 'line')} of the"
+                f"a periodic thread has not woken up at {pluralize(len(missed), 'line')} of the"
                 " others, so a race with it may be missed: raise seeds, or use check_class. It waits"
-                f" at {self._sleepers[0].place}"
+                f" at {periodic[0].place}"
             )
 
     def _note_caches(self, world: HostWorld, census: Census) -> None:

@@ -179,7 +179,16 @@ def test_a_notice_names_a_thread_that_sleeps_for_longer_than_any_hold():
 def test_a_notice_says_that_a_periodic_thread_was_not_tried_at_each_point():
     notices = search_holds(on_a_host(lambda: every(1, list) or together(Table().first)), share=5)
 
-    assert "a thread with a timer has not woken up at" in notices
+    assert "a periodic thread has not woken up at" in notices
+
+
+@pytest.mark.parametrize("wait", [lambda: time.sleep(60), lambda: queue.Queue().get(timeout=60)])
+def test_a_single_sleep_or_a_timeout_causes_no_notice(wait):
+    def main():
+        threading.Thread(target=wait, daemon=True).start()
+        together(Table().first)
+
+    assert "" == search_holds(on_a_host(main), share=5)
 
 
 def test_a_notice_names_a_module_that_a_thread_imports(tmp_path, monkeypatch):
