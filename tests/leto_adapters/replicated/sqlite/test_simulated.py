@@ -198,14 +198,16 @@ def test_a_power_loss_after_each_step_loses_nothing(seed, monkeypatch):
 
 @pytest.mark.extended
 def test_a_start_replays_only_what_the_database_lacks_and_remembers_calls(monkeypatch):
-    applied_on = []
-    record_calls(monkeypatch, "apply", applied_on.append, Writer)
+    updated_on = []
+    record_calls(monkeypatch, "apply", updated_on.append, Writer)
+    # n3 gets the order that it has missed in a copy if the leader has just compacted its log.
+    record_calls(monkeypatch, "install", updated_on.append)
 
     async def test(w):
         shop = Shop(w)
         await shop.order(12)
         await shop.check()
-        applied_on.clear()
+        updated_on.clear()
         w.hosts[2].kill()
         await shop.order(1, w.hosts[:2])
         await asyncio.sleep(0.5)
@@ -217,7 +219,7 @@ def test_a_start_replays_only_what_the_database_lacks_and_remembers_calls(monkey
 
         assert shop.ids["order 3"] == await shop.insert("order 3", w.hosts)
         await shop.check()
-        assert ["n1", "n2", "n3"] == sorted(applied_on)
+        assert ["n1", "n2", "n3"] == sorted(updated_on)
         await shop.order()
         [(age_s,)] = await call(
             w.hosts, "query", "select unixepoch() - unixepoch(max(at)) from orders"
