@@ -9,7 +9,7 @@
 
 from typing import Final
 
-from leto.levels import DOWNGRADE_GUARD_LEVEL
+from leto.levels import DOWNGRADE_GUARD_LEVEL, UNWRAPPED_TYPES_LEVEL
 
 DATABASE: Final = b"DATABASE"
 LEVEL: Final = b"LEVEL"
@@ -18,7 +18,10 @@ EPOCH: Final = b"EPOCH"
 
 # Servers up to 0.6 accept any number as a level, and would then replay the log with other results.
 # This text after the number makes them stop, and appears in their error message.
-_GUARD: Final = b" (this data needs Leto 0.7 or later)"
+_GUARDS: Final = {
+    UNWRAPPED_TYPES_LEVEL: b" (this data needs Leto 0.8 or later; passing over it would lose data)",
+    DOWNGRADE_GUARD_LEVEL: b" (this data needs Leto 0.7 or later)",
+}
 
 
 def control_command(*args: bytes) -> tuple[bytes, ...]:
@@ -28,12 +31,13 @@ def control_command(*args: bytes) -> tuple[bytes, ...]:
 
 def level_command(level: int) -> tuple[bytes, ...]:
     """Build the log command that declares that all nodes support the command level `level`."""
-    return control_command(LEVEL, b"%d" % level + _GUARD * (level >= DOWNGRADE_GUARD_LEVEL))
+    guard = next((text for lowest, text in _GUARDS.items() if level >= lowest), b"")
+    return control_command(LEVEL, b"%d" % level + guard)
 
 
 def parse_level(argument: bytes) -> int:
     """Return the level in the argument of a LEVEL command."""
-    return int(argument.removesuffix(_GUARD))
+    return int(argument.partition(b" ")[0])
 
 
 def clock_command(correction_ms: int) -> tuple[bytes, ...]:

@@ -1,6 +1,7 @@
 """Hosts of a replicated program move from the previous release to this one, one after the other."""
 
 import json
+import re
 import subprocess
 import sys
 
@@ -214,6 +215,109 @@ def test_copies_end_equal_if_a_constructor_changes_during_an_upgrade(
 
         assert wait_until(lambda: copy_of("a") == copy_of("b") == copy_of("c"), 60)
         assert list(range(1, len(copy_of("a")) + 1)) == sorted(told)
+    finally:
+        for host in hosts.values():
+            host.kill()
+            host.wait()
+            host.stdin.close()
+            host.stdout.close()
+
+
+ALIASED = """
+import json, sys, threading, typing
+from leto_adapters.replicated import Machine, command, replicate_blocking
+wrap = getattr(typing, "TypeAliasType", typing.NewType)
+Stock, Names = wrap("Stock", dict[str, int]), wrap("Names", set[str])
+name, address, join = sys.argv[1:]
+
+class Shop(Machine, effects=True):
+    stock: Stock = {}
+    waiting: dict[str, Names]
+
+    @command
+    def add(self) -> int:
+        item = f"item {len(self.stock)}"
+        self.stock[item] = len(self.stock)
+        self.waiting.setdefault(item[-1], set()).add(item)
+        return len(self.stock)
+
+def keep_calling():
+    while not is_done.wait(0.25):  # before the upgrade, each call copies all earlier ones
+        told.append(shop.add())
+
+def stop_calling():
+    assert caller.is_alive(), "a call has failed"
+    is_done.set()
+    caller.join()
+    return told
+
+def content(shop):
+    return list(shop.stock), [[key, *names] for key, names in shop.waiting.items()]
+
+with replicate_blocking(Shop(), name=name, directory=name, address=address, join=join) as shop:
+    told, is_done = [shop.add() for _ in range(10)], threading.Event()
+    (caller := threading.Thread(target=keep_calling, daemon=True)).start()
+    for expression in sys.stdin:
+        print(json.dumps(eval(expression)), flush=True)
+"""
+
+
+@pytest.mark.timeout(600)  # it starts ten processes
+def test_wrapped_fields_upgrade_under_calls_and_the_old_release_then_stops(
+    earlier, tmp_path, monkeypatch
+):
+    addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+    hosts, told = {}, []
+
+    def ask(name, expression):
+        print(expression, file=hosts[name].stdin, flush=True)
+        return json.loads(hosts[name].stdout.readline())
+
+    def command_of(name):
+        return [sys.executable, "-c", ALIASED, name, addresses[name], ",".join(addresses.values())]
+
+    def start(name):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        hosts[name] = subprocess.Popen(command_of(name), cwd=tmp_path, **pipes)
+
+    def stop(name):
+        told.extend(ask(name, "stop_calling()"))
+        hosts[name].communicate()
+
+    def restart(name):
+        stop(name)
+        start(name)
+        assert ask(name, "told")
+
+    try:
+        earlier(RELEASE_0_7)
+        for name in addresses:
+            start(name)
+        assert all(ask(name, "told") for name in addresses)
+        ask_node(addresses["b"], b"SNAPSHOT")
+        monkeypatch.delenv("PYTHONPATH")
+        restart("a")
+        ask_node(addresses["a"], b"SNAPSHOT")
+        earlier(RELEASE_0_7)
+        restart("a")  # a rollback, which is possible until the last host is upgraded
+        monkeypatch.delenv("PYTHONPATH")
+        for name in addresses:
+            restart(name)
+
+        stop("c")
+        earlier(RELEASE_0_7)
+        old = subprocess.run(
+            command_of("c"), cwd=tmp_path, input="", capture_output=True, text=True, check=False
+        )
+        monkeypatch.delenv("PYTHONPATH")
+        start("c")
+        for name in addresses:
+            told += ask(name, "stop_calling()")
+
+        assert re.search("NodeStopped.*(needs Leto 0.8|newer version of Leto)", old.stderr)
+        first, *others = [ask(name, "shop.read(content)") for name in addresses]
+        assert [first] * 2 == others
+        assert list(range(1, len(first[0]) + 1)) == sorted(told)
     finally:
         for host in hosts.values():
             host.kill()

@@ -5,7 +5,7 @@ import sys
 import types
 
 from leto.control_commands import level_command
-from leto.levels import EFFECTS_LEVEL, PROGRAMS_LEVEL
+from leto.levels import PROGRAMS_LEVEL, UNWRAPPED_TYPES_LEVEL
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.session_machine import NAMED
 from leto.steps import run_to_end
@@ -65,10 +65,10 @@ def with_effects(source):
 class EffectsLog:
     """A log of effects without servers, which one node for each machine applies."""
 
-    def __init__(self, *machines):
+    def __init__(self, *machines, level=UNWRAPPED_TYPES_LEVEL):
         self.nodes = list(map(ReplicatedMachine, machines))
         self.leader, self.stamp_ms = self.nodes[0], 2_000
-        self.apply(level_command(EFFECTS_LEVEL))
+        self.apply(level_command(level))
         for node in self.nodes:
             self.apply(node.deployment.announcement())
         self.apply(self.leader.initial_request())

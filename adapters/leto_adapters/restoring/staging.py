@@ -14,7 +14,7 @@ import attrs
 
 from leto.archive.histories import Medium
 from leto.archive.replay import replay
-from leto.levels import COMMAND_LEVEL
+from leto.levels import COMMAND_LEVEL, PROGRAM_LEVELS
 from leto.raft.entries import Command
 from leto.server.log.entries import decode_stamp
 from leto.server.log.machine import CannotApply
@@ -103,7 +103,7 @@ def _reuse_or_clear(path: Path) -> Base | None:
 
 
 def _check_level(base: Base, command_level: int) -> None:
-    if command_level > COMMAND_LEVEL:
+    if command_level > max(COMMAND_LEVEL, *PROGRAM_LEVELS):
         raise Failed(
             f"{base.path} was written by a newer version of Leto: use that version to restore it"
         )

@@ -26,7 +26,7 @@ from typing import Final
 
 import attrs
 
-from leto.levels import DESCRIBED_TYPES_LEVEL, EFFECTS_LEVEL
+from leto.levels import DESCRIBED_TYPES_LEVEL, EFFECTS_LEVEL, UNWRAPPED_TYPES_LEVEL
 from leto.raft.types import Micros, NodeId
 from leto.replicated.digests import RECONSTRUCTED, Digests, differing_fields, digest_fields
 from leto.replicated.effects.reconstruction import may_differ_by_constructors
@@ -104,6 +104,7 @@ class DataComparison:
         self._evaluation_timer = Timer(host.timers, self._evaluate)
         # This node's last comparison before its restart, and the outcome of repeating it.
         self._past_name = b""
+        self._past_level = 0  # the log's command level at that comparison
         self._past_digests: Digests = {}
         self._past_steps: Steps[Digests] | None = None
         self._rewritten_fields: list[str] = []
@@ -189,6 +190,7 @@ class DataComparison:
         )
         if name == self._past_name:
             self._past_steps, machine.result_checksum.is_withheld = steps, True
+            self._past_level = machine.command_level
         else:
             if self._evaluation_timer.deadline is not None:
                 self._evaluate()
@@ -224,7 +226,9 @@ class DataComparison:
         machine, paths = self._machine, differing_fields(self._past_digests, digests)
         has_only_effects = machine.command_level >= EFFECTS_LEVEL and not machine.last_run_index
         if has_only_effects and len(self._cluster_view.raft.configuration.members) > 1:
-            edited = machine.commands.schemas.edited_fields.union(self._with_constructors(paths))
+            edited = machine.commands.schemas.edited_fields
+            if self._past_level < UNWRAPPED_TYPES_LEVEL:  # the digests may be those of Leto 0.6
+                edited = edited.union(self._with_constructors(paths))
             return [path for path in paths if path not in edited]
         return paths
 

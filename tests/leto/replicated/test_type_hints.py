@@ -8,6 +8,7 @@ from pprint import pformat
 
 import pytest
 
+from leto.levels import EFFECTS_LEVEL
 from leto.replicated import NotPlain
 from leto.replicated.collection_types import to_builtin
 from leto.replicated.digests import digest_fields
@@ -48,12 +49,16 @@ def app(field, *, effects=True, types=""):
     return load(APP.format(field=field, effects=effects, types=types))["App"]
 
 
+def old_log(*machines):
+    return EffectsLog(*machines, level=EFFECTS_LEVEL)
+
+
 def hazards_of(machine, *, has_effects):
     return list(find_hazards(machine, started(machine).commands, has_effects=has_effects))
 
 
 def test_a_wrapped_collection_is_logged_as_one_value():
-    log = EffectsLog(app("wrap(dict[str, int]) = {}")())
+    log = old_log(app("wrap(dict[str, int]) = {}")())
     log.call("run", "data['tea'] = 1")
 
     [request] = log.prepare(log.request("run", "data['mate'] = 2"))
@@ -62,7 +67,7 @@ def test_a_wrapped_collection_is_logged_as_one_value():
 
 
 def test_a_wrapped_sorted_dict_is_logged_as_the_object_that_leto_0_7_reads():
-    log = EffectsLog(app("wrap(SortedDict[str, int]) = SortedDict()")())
+    log = old_log(app("wrap(SortedDict[str, int]) = SortedDict()")())
 
     [request] = log.prepare(log.request("run", "data['tea'] = 1"))
 
@@ -189,7 +194,7 @@ def content(machine):
 def test_a_wrapper_can_be_added_or_removed_in_a_deploy(name, is_added):
     field, bodies = EDITS[name]
     writer, reader = spellings(field)[:: 1 if is_added else -1]
-    log = EffectsLog(writer(), reader())
+    log = old_log(writer(), reader())
 
     for body in bodies:
         log.call("run", body)
@@ -211,7 +216,7 @@ def test_a_class_without_effects_reads_its_snapshot_after_a_wrapper_was_added(na
 
 
 def test_a_field_is_not_compared_while_only_some_hosts_store_it_as_one_value():
-    log = EffectsLog(*(cls() for cls in spellings(EDITS["dict"][0])))
+    log = old_log(*(cls() for cls in spellings(EDITS["dict"][0])))
 
     (first, _), (second, _) = (
         run_steps(digest_fields(node.machine, node.commands.schemas.own))["data"]
@@ -232,7 +237,7 @@ def test_a_field_is_not_compared_while_only_some_hosts_store_it_as_one_value():
 )
 def test_recursive_generic_and_quoted_aliases_are_no_hazards(types, value):
     cls = app("Data = None" if "None" in types else "Data", types=types)
-    log = EffectsLog(cls(), cls())
+    log = old_log(cls(), cls())
 
     log.call("run", f"self.data = {value}")
 

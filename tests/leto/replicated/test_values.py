@@ -2,9 +2,9 @@
 
 import enum
 import ipaddress
-import re
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -30,12 +30,16 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from leto.levels import PROGRAMS_LEVEL, UNWRAPPED_TYPES_LEVEL
 from leto.replicated import BytesAdapter, Machine, NotPlain, command
+from leto.replicated.codec import SCALARS
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.tagged import first_spelling, is_union
 from leto.replicated.values import codec_of
+from leto_sim.workloads.classes import ClassAdapter
 
 T = TypeVar("T")
+Cents = NewType("Cents", int)
 
 
 class State(enum.StrEnum):
@@ -138,7 +142,7 @@ LEAVES = [
     (Right, st.sampled_from((Right.READ, Right(0), Right.READ | Right.WRITE))),
     *((kind, st.sampled_from(kind)) for kind in (State, Level, Choice, Planet, Place.Kind)),
     (Name, st.text().map(Name)),
-    (NewType("Cents", int), st.integers()),
+    (Cents, st.integers()),
     (Literal["a", 1, State.OPEN], st.sampled_from(("a", 1, State.OPEN))),
     (Animal, st.sampled_from((Animal("a"), Dog("b"), Dog("c", Decimal(2))))),
     (Order, st.builds(Order, st.sampled_from(State), st.binary())),
@@ -161,31 +165,12 @@ def nested(inner):
             lambda one: st.lists(one[1]).map(lambda some: (tuple[one[0], ...], tuple(some)))
         ),
         st.lists(inner, min_size=1, max_size=3).flatmap(several),
-        st.lists(inner, min_size=2, max_size=3)
-        .flatmap(
+        st.lists(inner, min_size=2, max_size=3).flatmap(
             lambda some: st.one_of([pair[1] for pair in some]).map(
                 lambda value: (_union([pair[0] for pair in some]), value)
             )
-        )
-        .filter(lambda pair: not _is_ambiguous(pair[0])),
+        ),
     ).map(lambda pair: (pair[0], st.just(pair[1])))
-
-
-# These types also accept values of other types, and convert them to an equal value.
-ALSO_ACCEPTS = {
-    "float": {"int", "Cents", "Literal"},
-    "Level": {"int", "Cents", "Literal"},
-    "Choice": {"str", "Name", "Literal"},
-    "State": {"str", "Name"},
-}
-
-
-def _is_ambiguous(union):
-    """`Box(0)` is a `Box[float]` as well as a `Box[int]`, and may arrive as either."""
-    # A plain `int` or `str` is always chosen for its own values.
-    others = [member for member in get_args(union) if member not in (int, str)]
-    names = set(re.findall(r"\w+", repr(others)))
-    return any(name in names and accepted & names for name, accepted in ALSO_ACCEPTS.items())
 
 
 def _union(kinds):
@@ -205,6 +190,20 @@ def leaves(draw):
 
 TYPES = st.recursive(leaves(), nested, max_leaves=4)
 PAIRS = TYPES.flatmap(lambda one: st.tuples(st.just(one[0]), one[1]))
+
+
+def has_earlier_member(kind, value):
+    """Return whether the first member of a union that accepts a part of a value converts it."""
+    members = get_args(kind)
+    if is_union(kind):
+        if type(value) in members and type(value) in SCALARS:
+            return False
+        for member in members:
+            with suppress(NotPlain):
+                return shown(codec_of(member).normalize(value)) != shown(value)
+    if members[1:] == (...,):
+        members = members[:1] * len(value)
+    return type(value) is tuple and any(map(has_earlier_member, members, value))
 
 
 def shown(value):
@@ -242,11 +241,15 @@ def test_an_integer_becomes_the_first_member_that_accepts_it_and_never_loses_dig
         codec.encode(2**60 + 1)
 
 
+@pytest.mark.parametrize("level", [PROGRAMS_LEVEL, UNWRAPPED_TYPES_LEVEL])
 @given(PAIRS)
+@example((float | Cents, 7))
 @example((Box[Path] | Box[datetime], Box(Path("a/b"))))
 @example((Deposit | Withdrawal, Withdrawal(5)))
-def test_a_value_goes_through_a_log_and_a_snapshot_unchanged(pair):
+def test_a_value_goes_through_a_log_and_a_snapshot_unchanged(level, pair):
     kind, value = pair
+    if level == PROGRAMS_LEVEL and has_earlier_member(kind, value):
+        return  # a class without effects keeps this fault, because its entries keep their results
 
     def put(self, one):
         self.kept = (one,)
@@ -255,8 +258,9 @@ def test_a_value_goes_through_a_log_and_a_snapshot_unchanged(pair):
 
     put.__annotations__ = {"one": kind, "return": kind}
     fields = {"kept": tuple[kind, ...], "by_name": dict[str, kind]}
-    keeper = type("Keeper", (Machine,), {"__annotations__": fields, "put": command(put)})
-    machine, other = BytesAdapter(keeper()), BytesAdapter(keeper())
+    members = {"__annotations__": fields, "put": command(put)}
+    keeper = type("Keeper", (Machine,), members, effects=level != PROGRAMS_LEVEL)
+    machine, other = ClassAdapter(keeper()), ClassAdapter(keeper())
 
     answer = machine.apply(machine.commands.build_call("put", (value,), {}).body)
     other.restore(machine.snapshot())

@@ -15,7 +15,7 @@ from leto.machine import StateMachine
 from leto.replicated import CommandTable, Machine, NotPlain
 from leto.replicated.type_hints import unwrap
 from leto_sim.api.machine_check.log_time import TimedAdapter
-from leto_sim.workloads.classes import AnyFactory, Outcomes, public_commands
+from leto_sim.workloads.classes import AnyFactory, Outcomes, cluster_commands, public_commands
 from leto_sim.workloads.random_calls import draw_valid_values
 
 Factory: TypeAlias = Callable[[], StateMachine]
@@ -53,7 +53,7 @@ def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchS
 
     If `since` is None, include the commands of all versions of the state machine.
     """
-    table = CommandTable(factory())
+    table = cluster_commands(factory())
     command_names = public_commands(table, since)
     if not command_names:
         raise ValueError(f"{type(factory()).__name__} has no @command to test")

@@ -12,11 +12,12 @@ from typing import Any
 
 from sortedcontainers import SortedDict, SortedList, SortedSet
 
+from leto.levels import UNWRAPPED_TYPES_LEVEL
 from leto.replicated import Machine
 from leto.replicated.changes import UndoLog
 from leto.replicated.effects.draft_sets import DraftSet
 from leto.replicated.effects.field_writer import places_of
-from leto.replicated.machine import context_of, walk_fields, walk_machines
+from leto.replicated.machine import context_of, convert_to_level, walk_fields, walk_machines
 from leto.replicated.value_types import ValueType
 
 # ruff: noqa: ANN401 - values, collections and their stored types
@@ -36,6 +37,7 @@ class PlainObject:
     """The owner of a new `machine`, which it turns into such an instance."""
 
     def __init__(self, machine: Machine) -> None:
+        convert_to_level(machine, UNWRAPPED_TYPES_LEVEL)  # so that wrapped sets get their order too
         self.context = context_of(machine)
         self.context.recorder = _OrdinaryAttributes()
         self._machine = machine

@@ -1,0 +1,143 @@
+"""Fields behind aliases on whole servers: the level that stores their elements, and warnings."""
+
+import pytest
+
+from leto.levels import EFFECTS_LEVEL, PROGRAMS_LEVEL, UNWRAPPED_TYPES_LEVEL
+from leto.server.program import replicated_machine
+
+from .hosts import cluster
+
+pytestmark = pytest.mark.extended
+
+SHOP = """
+from tests.support.wrappers import wrap
+class Colour(StrEnum):
+    RED = "red"
+class App(Machine, effects=True):
+    stock: wrap(dict[str, int]) = {}
+    waiting: dict[str, wrap(set[str])]
+    bids: wrap(SortedDict[int, int]) = SortedDict()
+    colours: list[wrap(Colour)]
+    @command
+    def add(self, name: str) -> None:
+        self.stock[name] = len(self.stock)
+        self.waiting.setdefault("desk", set()).add(name)
+    @command
+    def bid(self, price: int, colour: wrap(Colour)) -> wrap(Colour):
+        self.bids[price] = 1
+        self.colours.append(colour)
+        return colour
+"""
+PLAIN = SHOP.replace("wrap(", "(")
+WITHOUT_EFFECTS = SHOP.replace(", effects=True", "")
+DATA = "dict(m.stock), list(m.waiting['desk'])"
+HAZARD = "an alias hides a type from Leto"
+
+
+def cluster_below_the_level(world, source, count):
+    """Start hosts that report the level of Leto 0.7 until they are restarted."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(replicated_machine, "UNWRAPPED_TYPES_LEVEL", EFFECTS_LEVEL)
+        hosts = cluster(world, source, count)
+    hosts[0].run("m.add('eve')", "m.add('bob')")
+    assert EFFECTS_LEVEL == hosts[0].machine.command_level
+    return hosts
+
+
+def test_a_new_cluster_stores_wrapped_types_like_plain_ones(world):
+    a, b = cluster(world, SHOP, 2)
+
+    answers = b.run("m.bid(2, Colour.RED)", "m.bid(price=1, colour=Colour.RED)")
+    a.restart(SHOP)
+
+    assert ["RED"] * 2 == [colour.name for colour in answers]
+    assert "([1, 2], <Colour.RED: 'red'>)" == a.view("list(m.bids), m.colours[0]")
+    assert [] == a.computer.messages(HAZARD)
+
+
+@pytest.mark.plain
+def test_the_level_rises_when_the_last_host_has_it_and_a_replay_repeats_that(world):
+    hosts = cluster_below_the_level(world, SHOP, 3)
+    levels = []
+
+    for host, name in zip(hosts, ["joe", "ann", "cyd"], strict=True):
+        host.restart(SHOP)
+        host.run(f"m.add({name!r})")
+        levels.append(host.machine.command_level)
+    hosts[0].restart(SHOP, crashes=True)
+    hosts[0].compare()
+
+    assert [EFFECTS_LEVEL, EFFECTS_LEVEL, UNWRAPPED_TYPES_LEVEL] == levels
+    assert {"['ann', 'bob', 'eve', 'joe', 'cyd']"} == {
+        host.view("list(m.waiting['desk'])") for host in hosts
+    }
+    assert "" == hosts[0].difference
+
+
+@pytest.mark.plain
+def test_a_set_keeps_its_order_if_it_gets_a_wrapper_after_the_upgrade(world):
+    a, b, c = cluster_below_the_level(world, PLAIN, 3)
+    for host in a, b, c:
+        host.restart(PLAIN)
+    a.lead()
+    a.run("m.add('ann')")
+    world.run(5_000)
+
+    c.restart(SHOP)
+    a.compare()
+
+    assert a.view(DATA) == c.view(DATA)
+    assert "" == a.difference
+
+
+@pytest.mark.parametrize("has_snapshot", [False, True])
+def test_the_level_stays_if_the_class_no_longer_has_effects(world, has_snapshot):
+    a, b = cluster(world, SHOP, 2)
+    a.run("m.add('eve')")
+    world.run(200)
+    if has_snapshot:
+        b.snapshot()
+
+    b.restart(WITHOUT_EFFECTS)
+    b.run("m.add('bob')")
+
+    assert "({'eve': 0, 'bob': 1}, ['eve', 'bob'])" == b.view(DATA)
+    assert UNWRAPPED_TYPES_LEVEL == b.machine.newest_level
+    assert [] == b.computer.messages(HAZARD)
+
+
+def test_a_class_without_effects_keeps_its_level_and_gets_warnings(world):
+    [host] = cluster(world, WITHOUT_EFFECTS, 1)
+    host.run("m.add('eve')")
+
+    places = [line["place"] for line in host.computer.messages(HAZARD)]
+
+    assert PROGRAMS_LEVEL == host.machine.command_level
+    assert [f"the field {name}" for name in ("stock", "waiting", "bids")] == places
+
+
+@pytest.mark.plain
+def test_a_log_from_before_the_level_is_replayed_after_wrappers_were_added(world):
+    [host] = cluster_below_the_level(world, PLAIN, 1)
+    host.run("m.bid(2, Colour.RED)", "m.bid(1, Colour.RED)")
+
+    host.restart(SHOP)
+    host.run("m.add('ann')")
+
+    assert "({'eve': 0, 'bob': 1, 'ann': 2}, ['bob', 'eve', 'ann'])" == host.view(DATA)
+    assert "([1, 2], <Colour.RED: 'red'>)" == host.view("list(m.bids), m.colours[0]")
+
+
+@pytest.mark.plain
+def test_the_level_waits_until_all_hosts_have_announced_the_same_types(world):
+    a, b = cluster_below_the_level(world, SHOP, 2)
+    newer = SHOP.replace("    colours:", "    count: int\n    colours:")
+    a.restart(newer)
+    b.restart(SHOP)
+    a.run("m.add('ann')")
+    level_during_deploy = a.machine.command_level
+
+    b.restart(newer)
+    b.run("m.add('joe')")
+
+    assert (EFFECTS_LEVEL, UNWRAPPED_TYPES_LEVEL) == (level_during_deploy, a.machine.command_level)
