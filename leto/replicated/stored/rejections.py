@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from traceback import walk_tb
 from typing import Any, Final, TypeAlias
 
-from leto.replicated.body_scope import CURRENT_SCOPE
+from leto.replicated.body_scope import CURRENT_SCOPE, is_body_running
 from leto.replicated.codec import Type
 from leto.replicated.pydantic_support import is_validation_error
 from leto.replicated.stored.structure import inner_classes
@@ -38,12 +38,8 @@ def overrule(cls: type, error: Exception) -> None:
         raise error
     if (rejections := _COLLECTED.get()) is not None:
         rejections.update(dict.fromkeys(_reasons_for(error), cls))
-    elif is_validation_error(type(error)) and not _is_body_running():  # its result is not stored
+    elif is_validation_error(type(error)) and not is_body_running():  # its result is not stored
         _OVERRULED_RULES.update(rule for rule, _ in _reasons_for(error) if isinstance(rule, str))
-
-
-def _is_body_running() -> bool:
-    return (scope := CURRENT_SCOPE.get()) is not None and scope.drafted is not None
 
 
 def may_have_precedent(reason: Reason) -> bool:

@@ -147,6 +147,27 @@ def test_the_level_converts_the_stored_data(field, body, expected):
     assert expected == repr({key: list(part) for key, part in log.leader.machine.data.items()})
 
 
+@pytest.mark.parametrize(
+    "field, body",
+    [
+        ("dict[str, wrap(Colour)]", "data['a'] = {!r}"),
+        ("dict[wrap(Colour), int]", "data[{!r}] = len(data)"),
+        ("list[tuple[wrap(Colour) | None, ...]]", "data.append(({!r},))"),
+    ],
+)
+def test_a_stored_string_that_is_no_member_of_its_wrapped_enum_is_kept(field, body):
+    cls = app(field)
+    log = EffectsLog(cls(), cls(), level=EFFECTS_LEVEL)
+    log.call("run", body.format("green"))
+
+    log.apply(RAISE_LEVEL)
+    log.call("run", body.format("green"))
+
+    assert "'green'" in repr(restored(cls(), log.nodes[1].snapshot(1 << 20)).machine.data)
+    with pytest.raises(NotPlain):
+        log.call("run", body.format("blue"))
+
+
 def test_an_outcome_from_before_the_level_is_prepared_again():
     log = EffectsLog(app("wrap(list[int]) = []")(), level=EFFECTS_LEVEL)
     call = log.request("run", "data.append(1)")
