@@ -36,19 +36,24 @@ def _fcntl(file, command, argument=0, /):
     return _linux_fcntl(file, command, argument)
 
 
-def imitate():
+def imitate(*, uses_kernel=False):
+    """Start the imitation. If the process `uses_kernel`, constants keep the numbers of Linux."""
     vars(fcntl).update(F_FULLFSYNC=_F_FULLFSYNC, fcntl=_fcntl)
-    _socket.TCP_KEEPALIVE = 0x10
-    vars(fcntl).update(F_GETLK=7, F_SETLK=8, F_SETLKW=9, F_RDLCK=1, F_UNLCK=2, F_WRLCK=3)
+    keep_idle = _socket.TCP_KEEPIDLE
+    _socket.TCP_KEEPALIVE = keep_idle if uses_kernel else 0x10
+    if not uses_kernel:
+        vars(fcntl).update(F_GETLK=7, F_SETLK=8, F_SETLKW=9, F_RDLCK=1, F_UNLCK=2, F_WRLCK=3)
     for modules, names in _MISSING.items():
         for module in modules:
             for name in names.split():
                 vars(module).pop(name, None)
+    if uses_kernel:  # without this name, Leto passes macOS's number to the kernel
+        _socket.TCP_KEEPIDLE = keep_idle
     sys.addaudithook(_hide_proc)
 
 
 if __name__ == "__main__":
-    imitate()
+    imitate(uses_kernel=True)
 
     import pytest
 
