@@ -8,9 +8,6 @@ import decimal
 from contextlib import suppress
 from contextvars import copy_context
 
-from leto.server.world import LogLevel
-from leto_adapters import logs
-
 
 class StartContext:
     """The context variables that are set when this object is created."""
@@ -28,14 +25,22 @@ class StartContext:
         for variable, value in self._values.items():
             if _differs(variable.get(value), value):
                 self._values = {}
-                logs.log(
-                    LogLevel.WARNING,
-                    "commands get the context variables of the node's start, not the caller's",
-                    variable=variable.name,
-                    remedy="start the node with contextvars.Context().run(replicate_blocking, ...),"
-                    " and pass the values of a request as arguments",
-                )
+                _warn(variable.name)
                 return
+
+
+def _warn(variable_name: str) -> None:
+    # Importing the library must not load the server.
+    from leto.server.world import LogLevel  # noqa: PLC0415
+    from leto_adapters import logs  # noqa: PLC0415
+
+    logs.log(
+        LogLevel.WARNING,
+        "commands get the context variables of the node's start, not the caller's",
+        variable=variable_name,
+        remedy="start the node with contextvars.Context().run(replicate_blocking, ...),"
+        " and pass the values of a request as arguments",
+    )
 
 
 def _differs(first: object, second: object) -> bool:
