@@ -317,6 +317,19 @@ def test_setbit_counts_only_if_it_changes_something(client, bits, reply):
     assert [OK, QUEUED, reply] == replies_to(client, "MULTI", "SET done 1", "EXEC")
 
 
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="some writes that change nothing make a watching EXEC return null, unlike in Redis;"
+    " retry the transaction, as after any conflict",
+    raises=AssertionError,
+)
+@pytest.mark.parametrize("write", ["BITFIELD a SET u8 0 97", "RENAME a a"])
+def test_a_write_that_changes_nothing_does_not_count(client, write):
+    replies_to(client, "SET a a", "WATCH a", write)
+
+    assert [OK, QUEUED, (OK,)] == replies_to(client, "MULTI", "SET done 1", "EXEC")
+
+
 def test_the_clients_own_pipelined_changes_count(client):
     replies = replies_to(client, "WATCH a", "SET a 1", "DEL a", "MULTI", "PING", "EXEC", "PING")
 

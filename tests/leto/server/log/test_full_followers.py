@@ -115,3 +115,16 @@ def test_a_restarted_node_still_frees_its_own_log(world):
     disks.run(3_000)
 
     assert disks.small.raft.has_disk_space
+
+
+@pytest.mark.xfail(
+    reason="a full follower rejects a transaction that only deletes; send the deletions without"
+    " MULTI, or to another node",
+    raises=AssertionError,
+)
+def test_a_full_follower_passes_a_transaction_of_deletions_to_the_leader(disks):
+    client = disks.world.client(disks.small)
+    client.execute("MULTI")
+    client.execute("DEL missing")
+
+    assert (0,) == client.execute("EXEC")
