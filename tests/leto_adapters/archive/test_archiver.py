@@ -329,7 +329,7 @@ async def test_a_cluster_that_starts_empty_beside_its_archive_reports_that(node,
     shutil.rmtree(tmp_path / "data")
 
     async with node(seed=2) as (_, status):
-        await until(lambda: status.last_backup_at_ms)
+        await until(lambda: status.unrelated_archive_folders)
         assert "archive_unrelated" in condition_names(status)
 
 
