@@ -199,7 +199,7 @@ class BackupArchiver:
             )
         )
         self._log_deletion("expired files deleted from the archive", folder, file_names)
-        others = await self._report_other_folders(folder, unix_ms)
+        others = await self._report_other_folders(folder)
         for former in await run_in_thread(
             lambda: retention.delete_former_folders(folder, others.former, trusted_ms, retention_ms)
         ):
@@ -208,7 +208,7 @@ class BackupArchiver:
         deleted = await run_in_thread(lambda: [each for each in damage if not each.path.exists()])
         self._set_damage([each for each in self._damage if each not in deleted])
 
-    async def _report_other_folders(self, folder: Folder, unix_ms: int) -> retention.OtherFolders:
+    async def _report_other_folders(self, folder: Folder) -> retention.OtherFolders:
         """Find the other folders with the node's name, and report those that may have lost data."""
         status = self._disk.status()
         view, machine = status.cluster_view, status.machine
@@ -225,7 +225,7 @@ class BackupArchiver:
             )
         )
         # A folder that was written since this node started belongs to a cluster that still runs.
-        started_at_ms = unix_ms - status.uptime_us // 1000
+        started_at_ms = self._disk.unix_ms() - status.uptime_us // 1000
         ended = [each for each, end_ms in others.unrelated.items() if end_ms < started_at_ms]
         status.unrelated_archive_folders = [str(each.path) for each in ended]
         status.diverged_archive_folders = [str(each.path) for each in others.diverged]
