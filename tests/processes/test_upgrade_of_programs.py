@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 import pytest
+import redis
 
 from leto_adapters.processes import wait_until
 from tests.released.test_object_types import ask as ask_node
@@ -289,6 +290,11 @@ def test_wrapped_fields_upgrade_under_calls_and_the_old_release_then_stops(
         start(name)
         assert ask(name, "told")
 
+    def level_of(name):
+        host, port = addresses[name].split(":")
+        with redis.Redis(host, int(port), protocol=2) as client:
+            return client.info("raft")["command_level"]
+
     try:
         earlier(RELEASE_0_7)
         for name in addresses:
@@ -303,6 +309,9 @@ def test_wrapped_fields_upgrade_under_calls_and_the_old_release_then_stops(
         monkeypatch.delenv("PYTHONPATH")
         for name in addresses:
             restart(name)
+        # The old release stops at a snapshot of the new level. Otherwise its peers only refuse it.
+        assert wait_until(lambda: level_of("c") == 13, 60)
+        assert wait_until(lambda: ask_node(addresses["c"], b"SNAPSHOT").startswith(b"+OK"), 60)
 
         stop("c")
         earlier(RELEASE_0_7)
