@@ -29,7 +29,7 @@ SET_KEYS = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1, 'PXAT', ARGV
 
 @attrs.frozen(kw_only=True)
 class Outcome:
-    """What the clients of one server have seen."""
+    """The observations of one server's clients."""
 
     event_count: int
     last_event_s: float  # after the expiry time

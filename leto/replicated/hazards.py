@@ -23,7 +23,7 @@ _SWITCH = "Give the class effects=True, or take snapshots and write the type wit
 
 
 class Harm(Enum):
-    """What a hidden type can do."""
+    """The harm that a hidden type can cause."""
 
     DIVERGENCE = auto()  # nodes, or a node and its restart, can get different data
     UNCHECKED = auto()  # the same type without the wrapper is rejected

@@ -103,7 +103,7 @@ def two_shards(new_node):
 
 @pytest.fixture
 def two_shards_reversed(two_shards):
-    """The same nodes in the other order, so that each client meets its keys from the other side."""
+    """Two shards in reverse order, so that each client reaches its keys from the other side."""
     return two_shards[::-1]
 
 

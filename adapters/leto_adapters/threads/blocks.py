@@ -169,7 +169,7 @@ class Block(Generic[ResultT]):
             self._exited.set_result(None)
 
     def _fail_entry(self, error: BaseException) -> None:
-        if not self.has_left:  # otherwise nobody would read it
+        if not self.has_left:  # a thread that has left never reads the error
             self._entered.set_exception(error)
 
     def _exit_with(self, error: BaseException | None) -> None:

@@ -82,7 +82,7 @@ class _Expression:
 
 
 class _Class(NamedTuple):
-    """What is known of a class.
+    """The known facts about a class.
 
     Attributes:
         namespaces: The class and its bases, each with its attributes.

@@ -32,7 +32,7 @@ JOBS = ("bad", "flaky", "good")  # each start of a program puts these
 
 @attrs.define
 class History:
-    """What the programs have done, and the checks of each step.
+    """The record of the programs' steps, and the checks of each step.
 
     A thread can stall between Leto's last look at the clock and the first line of its block. No
     library can prevent that, so the checks of a block's first line need a run without stalls.

@@ -1,4 +1,4 @@
-"""What holds find, what their reports say, and which tests get them."""
+"""The search with holds: its finds, its reports, and the tests to which it applies."""
 
 import queue
 import shlex

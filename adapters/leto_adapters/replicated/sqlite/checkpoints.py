@@ -158,7 +158,7 @@ class Checkpoints:
         return _Progress(copied, frames - copied if could_start else _FRAMES_FOR_WARNING)
 
     def _restart(self, mode: str) -> bool:
-        """Copy the rest of the WAL, and begin it anew. Return False if a reader still needs it."""
+        """Copy the rest of the WAL, and restart it. Return False if a reader still needs it."""
         [(timeout_ms,)] = self._run("pragma busy_timeout")
         with self.sync_guard.syncing():
             self._run(f"pragma busy_timeout = {_READER_TIMEOUT_MS}")

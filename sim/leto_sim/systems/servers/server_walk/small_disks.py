@@ -1,4 +1,4 @@
-"""The ending in which the servers' own files fill their disks, and nobody frees those.
+"""The ending in which the servers' own files fill their disks, and the walk frees no space.
 
 A client writes until a disk is full, and later deletes what it has written. That must be enough for
 every node to get its space back. Either one disk is much smaller than the others, so that its node
@@ -97,7 +97,7 @@ class SmallDisks:
         return self._system.leaders()[0]
 
     def _kill(self, machine: ServerMachine) -> None:
-        """Kill a server for good, unless the others might then be unable to elect a leader."""
+        """Kill a server permanently, unless the others might then be unable to elect a leader."""
         configuration = self._system.checkers.configurations.last_committed()
         assert configuration is not None, "the cluster has formed"
         voters = [member for member in configuration.members if member.is_voter]
