@@ -16,6 +16,7 @@ from leto.kv.storage.paged_string import (
     STRING_TYPES,
 )
 from leto.kv.storage.prng import Prng
+from leto.kv.storage.watches import ignoring_writes
 from leto.resp import INTEGER_MAX, INTEGER_MIN, OK, Reply, Request, Simple
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps, iter_chunks
 
@@ -42,7 +43,8 @@ def rename(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     _, key, new_key = arguments
     if keyspace.get(key) is None:
         raise CommandError(errors.NO_SUCH_KEY)
-    keyspace.rename(key, new_key)
+    with ignoring_writes(keyspace.watches, key):  # it is deleted, or else keeps its value
+        keyspace.rename(key, new_key)
     return OK
 
 

@@ -5,7 +5,8 @@ it is marked when a key could return to an earlier state, which is when the key 
 expiry time. Deletion and expiry need no mark, because the token differs until the key is set again.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import TypeAlias
 
 WatchTable: TypeAlias = dict[bytes, dict["Watch", None]]
@@ -42,3 +43,18 @@ def mark_changed(table: WatchTable, keys: Iterable[bytes]) -> None:
     for key in keys:
         for watch in table.pop(key, ()):
             watch.has_changed = True
+
+
+@contextmanager
+def ignoring_writes(table: WatchTable, key: bytes) -> Iterator[None]:
+    """Do not mark the watches of a key in this block, which deletes it or leaves it as it was.
+
+    Only the command can decide that. In Redis, a SET of the same value counts as a change, but a
+    SETBIT of the same bit does not.
+    """
+    watches = table.pop(key, None)
+    try:
+        yield
+    finally:
+        if watches is not None:
+            table[key] = watches

@@ -28,7 +28,8 @@ from leto.kv.storage.paged_string import (
     overwrite_range,
     read_range,
 )
-from leto.kv.types.strings import VALUE_BYTES_MAX, account_for_edit, write_range
+from leto.kv.storage.watches import ignoring_writes
+from leto.kv.types.strings import VALUE_BYTES_MAX, account_for_edit
 from leto.levels import REDIS_8_LEVEL
 from leto.resp import Reply, Request, parse_integer
 from leto.steps import Incremental, Steps, run_steps
@@ -55,15 +56,21 @@ def setbit(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     byte_index, mask = offset // 8, 0x80 >> offset % 8
     byte = _read_byte(value, byte_index)
     new_byte = byte | mask if bit_text == b"1" else byte & ~mask
-    # As in Redis, WATCH ignores a write that changes nothing, which Bloom filters often make.
-    is_unchanged = new_byte == byte and byte_index < len(value)
-    spared_watches = keyspace.watches.pop(key, None) if is_unchanged else None
-    try:
-        write_range(keyspace, key, value, byte_index, bytes((new_byte,)))
-    finally:
-        if spared_watches is not None:
-            keyspace.watches[key] = spared_watches
+    account_for_edit(keyspace, value, byte_index)
+    new_value = overwrite_range(value, byte_index, bytes((new_byte,)))
+    _store_bitmap(
+        keyspace, key, new_value, has_changed=new_byte != byte or byte_index >= len(value)
+    )
     return int(byte & mask > 0)
+
+
+def _store_bitmap(keyspace: Keyspace, key: bytes, value: String, *, has_changed: bool) -> None:
+    """Store an edited string. WATCH ignores an edit that has changed no bit, as in Redis."""
+    if has_changed:
+        keyspace.replace(key, value)
+    else:
+        with ignoring_writes(keyspace.watches, key):
+            keyspace.replace(key, value)
 
 
 @command("GETBIT key offset", "readonly fast; 2.2.0", "Return a bit")
@@ -344,21 +351,20 @@ class _BitfieldOperation:
     number: int
     overflow: bytes  # WRAP, SAT or FAIL
 
-    def apply(self, bitmap: String) -> tuple[String, int | None]:
-        """Return `bitmap` after the operation, and the new value for INCRBY, or else the old one.
+    def apply(self, old: int) -> tuple[int | None, int | None]:
+        """Return the value to write, if any, and the reply: that value for INCRBY, or else `old`.
 
-        The value is None, and nothing changes, if the result overflows in FAIL mode.
+        Both are None if the result overflows in FAIL mode.
         """
-        old = self.field.read(bitmap)
         if self.name == b"GET":
-            return bitmap, old
+            return None, old
         number = self.number + (old if self.name == b"INCRBY" else 0)
         if self.name == b"SET" and not self.field.is_signed:
             number %= 1 << 64  # Redis treats a negative value as a huge unsigned one
         new = self.field.wrap(number) if self.overflow == b"WRAP" else self.field.saturate(number)
         if self.overflow == b"FAIL" and new != number:
-            return bitmap, None
-        return self.field.write(bitmap, new), old if self.name == b"SET" else new
+            return None, None
+        return new, old if self.name == b"SET" else new
 
 
 @command(
@@ -388,13 +394,18 @@ def bitfield(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply:
     size_bytes = (max(write_ends) + 7) // 8
     account_for_edit(keyspace, value, size_bytes)
     keyspace.charge_work(_WORK_PER_FIELD * len(write_ends))
-    if size_bytes > len(value):
+    has_changed = size_bytes > len(value)
+    if has_changed:
         value = overwrite_range(value, size_bytes - 1, b"\0")
     replies: list[Reply] = []
     for operation in operations:
-        value, reply = operation.apply(value)
+        old = operation.field.read(value)
+        new, reply = operation.apply(old)
+        if new is not None:
+            value = operation.field.write(value, new)
+            has_changed = has_changed or new != old
         replies.append(reply)
-    keyspace.replace(key, value)
+    _store_bitmap(keyspace, key, value, has_changed=has_changed)
     return tuple(replies)
 
 

@@ -310,24 +310,33 @@ def test_a_write_that_leaves_a_watched_key_alone_does_not_matter(world, client, 
     assert [OK, QUEUED, (OK,)] == replies_to(client, "MULTI", "SET done 1", "EXEC")
 
 
-@pytest.mark.parametrize("bits, reply", [("0", (OK,)), ("010", None)])
-def test_setbit_counts_only_if_it_changes_something(client, bits, reply):
-    replies_to(client, "SET a a", "WATCH a", *[f"SETBIT a 0 {bit}" for bit in bits])
-
-    assert [OK, QUEUED, reply] == replies_to(client, "MULTI", "SET done 1", "EXEC")
-
-
-@pytest.mark.extended
-@pytest.mark.xfail(
-    reason="some writes that change nothing make a watching EXEC return null, unlike in Redis;"
-    " retry the transaction, as after any conflict",
-    raises=AssertionError,
+@pytest.mark.parametrize(
+    "write",
+    [
+        "SETBIT a 0 0",
+        "BITFIELD a SET u8 0 97",
+        "BITFIELD a OVERFLOW FAIL INCRBY u8 0 200",
+        "RENAME a a",
+    ],
 )
-@pytest.mark.parametrize("write", ["BITFIELD a SET u8 0 97", "RENAME a a"])
 def test_a_write_that_changes_nothing_does_not_count(client, write):
-    replies_to(client, "SET a a", "WATCH a", write)
+    replies_to(client, "SET a a EX 100", "WATCH a", write)
 
     assert [OK, QUEUED, (OK,)] == replies_to(client, "MULTI", "SET done 1", "EXEC")
+
+
+@pytest.mark.parametrize(
+    "writes",
+    [
+        ["SETBIT a 0 0", "SETBIT a 0 1", "SETBIT a 0 0"],
+        ["BITFIELD a SET u8 0 98 SET u8 0 97"],
+        ["RENAME a b", "RENAME b a"],
+    ],
+)
+def test_the_same_commands_count_if_they_undo_a_change(client, writes):
+    replies_to(client, "SET a a", "WATCH a", *writes)
+
+    assert [OK, QUEUED, None] == replies_to(client, "MULTI", "SET done 1", "EXEC")
 
 
 def test_the_clients_own_pipelined_changes_count(client):
