@@ -14,9 +14,9 @@
     DROPPED host place ...
         See `dropped_values`.
 
-The *revision* counts the OUTCOMES and CONTENTS that have taken effect. Each names the revision on
-which it was prepared, and has no effect on any other. A CALL, CALLS or NAMED request by itself gets
-its cached reply, or else `NOT_PREPARED`.
+The *revision* counts the OUTCOMES and CONTENTS that have taken effect, and jumps ahead when the
+level rises. Each names the revision on which it was prepared, and has no effect on any other. A
+CALL, CALLS or NAMED request by itself gets its cached reply, or else `NOT_PREPARED`.
 """
 
 from enum import Enum
