@@ -226,20 +226,24 @@ def test_copies_end_equal_if_a_constructor_changes_during_an_upgrade(
 
 ALIASED = """
 import json, sys, threading, typing
+from sortedcontainers import SortedDict
 from leto_adapters.replicated import Machine, command, replicate_blocking
 wrap = getattr(typing, "TypeAliasType", typing.NewType)
 Stock, Names = wrap("Stock", dict[str, int]), wrap("Names", set[str])
+Ranks = wrap("Ranks", SortedDict[str, int])
 name, address, join = sys.argv[1:]
 
 class Shop(Machine, effects=True):
     stock: Stock = {}
     waiting: dict[str, Names]
+    ranks: Ranks = SortedDict()
 
     @command
     def add(self) -> int:
         item = f"item {len(self.stock)}"
         self.stock[item] = len(self.stock)
         self.waiting.setdefault(item[-1], set()).add(item)
+        self.ranks = SortedDict({**self.ranks, item[-1]: len(self.stock)})
         return len(self.stock)
 
 def keep_calling():
@@ -253,7 +257,8 @@ def stop_calling():
     return told
 
 def content(shop):
-    return list(shop.stock), [[key, *names] for key, names in shop.waiting.items()]
+    waiting = [[key, *names] for key, names in shop.waiting.items()]
+    return list(shop.stock), waiting, list(shop.ranks.items())
 
 with replicate_blocking(Shop(), name=name, directory=name, address=address, join=join) as shop:
     told, is_done = [shop.add() for _ in range(10)], threading.Event()

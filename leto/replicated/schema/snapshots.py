@@ -52,7 +52,7 @@ class FieldTranslator:
                 yield "" if path in self._fields else path, chunk
         elif _has_same_chunks(self._fields[path], self._targets[path]):
             yield self._translate(path, chunk)
-        elif self._fields[path].detail:
+        elif self._fields[path].detail and (type(chunk) is list or path in self._joined):
             join_chunk(self._joined.setdefault(path, []), chunk)
         else:
             self._joined[path] = chunk  # a value has only one chunk

@@ -2,8 +2,10 @@
 
 import pytest
 
+from leto.control_commands import level_command
 from leto.levels import EFFECTS_LEVEL, PROGRAMS_LEVEL, UNWRAPPED_TYPES_LEVEL
 from leto.server.program import replicated_machine
+from leto.server.world import ClockTicked
 
 from .hosts import cluster
 
@@ -27,6 +29,15 @@ class App(Machine, effects=True):
         self.bids[price] = 1
         self.colours.append(colour)
         return colour
+"""
+RANKS = """
+from typing import Any
+from tests.support.wrappers import wrap
+class App(Machine):
+    ranks: TYPE = SortedDict()
+    @command
+    def rank(self, name: str) -> None:
+        self.ranks = SortedDict({**self.ranks, name: 1})
 """
 PLAIN = SHOP.replace("wrap(", "(")
 WITHOUT_EFFECTS = SHOP.replace(", effects=True", "")
@@ -72,6 +83,25 @@ def test_the_level_rises_when_the_last_host_has_it_and_a_replay_repeats_that(wor
         host.view("list(m.waiting['desk'])") for host in hosts
     }
     assert "" == hosts[0].difference
+
+
+@pytest.mark.plain
+def test_calls_that_share_an_entry_with_the_new_level_run_once_and_in_order(world):
+    [host] = cluster_below_the_level(world, SHOP, 1)
+    program, results = host.computer.node.program, []
+
+    program.schedule(
+        lambda: program.submit_request(level_command(UNWRAPPED_TYPES_LEVEL), results.append)
+    )
+    for name in "joe", "ann":
+        call = host.machine.commands.build_call("add", (name,), {})
+        host.calls.call_by_name(name, call, results.append)
+    host.computer.tell(ClockTicked())
+    world.run_until(lambda: len(results) == 3)
+    for name in "joe", "ann":
+        host.call("add", name, once=name)
+
+    assert "{'eve': 0, 'bob': 1, 'joe': 2, 'ann': 3}" == host.view("dict(m.stock)")
 
 
 @pytest.mark.plain
@@ -141,3 +171,15 @@ def test_the_level_waits_until_all_hosts_have_announced_the_same_types(world):
     b.run("m.add('joe')")
 
     assert (EFFECTS_LEVEL, UNWRAPPED_TYPES_LEVEL) == (level_during_deploy, a.machine.command_level)
+
+
+@pytest.mark.parametrize("new_type", ["wrap(SortedDict[str, int])", "SortedDict[str, int]", "Any"])
+def test_a_sorted_dict_that_is_one_value_is_restored_after_an_edit(world, new_type):
+    source = RANKS.replace("TYPE", "wrap(SortedDict[str, int])")
+    [host] = cluster(world, source, 1)
+    host.run("m.rank('eve')", "m.rank('bob')")
+    host.snapshot()
+
+    host.restart(RANKS.replace("TYPE", new_type).replace("Any = SortedDict()", "Any = None"))
+
+    assert "[('bob', 1), ('eve', 1)]" == host.view("list(m.ranks.items())")
