@@ -250,13 +250,12 @@ class ServerLoop(LogListener):
         if member is None:  # the node is still booting
             disk_space.update(free_bytes, snapshot_bytes=0)
             return
-        storage = member.storage
-        has_changed = disk_space.update(
-            free_bytes, storage.next_snapshot_bytes, storage.log.file_bytes
-        )
+        storage, raft = member.storage, member.raft_driver.status
+        # A node can store entries much faster than it applies them.
+        snapshot_bytes = storage.estimate_snapshot_bytes(raft.unapplied_bytes)
+        has_changed = disk_space.update(free_bytes, snapshot_bytes, storage.log.file_bytes)
         if has_changed or not disk_space.has_space:
             member.on_disk_space_change()
-        raft = member.raft_driver.status
         is_idle = not storage.is_taking_snapshot and raft.last_applied == raft.last_log.index
         self._frontend.on_disk_measured()
         self._frontend.clients.outages.start()
@@ -276,7 +275,7 @@ class ServerLoop(LogListener):
             return False  # a machine on disk does not apply its entries again
         if not self._program.is_replay_verified:
             return False  # the snapshot would keep the previous version from getting its data back
-        chunk_count = storage.next_snapshot_bytes // limits.snapshot_chunk_bytes
+        chunk_count = storage.estimate_snapshot_bytes() // limits.snapshot_chunk_bytes
         return self._log.overload.claim_snapshot(chunk_count * limits.snapshot_chunk_interval_us)
 
     def _on_boot_finished(self, opened: Opened, identity: NodeIdentity) -> None:
@@ -299,7 +298,7 @@ class ServerLoop(LogListener):
         self._host.connection_table.listen(Port.PEER, accept)
         if (free_bytes := self._host.disk_space.free_bytes) is not None:
             # Only now is the snapshot known. A full node would otherwise take entries for a while.
-            self._host.disk_space.update(free_bytes, member.storage.next_snapshot_bytes)
+            self._host.disk_space.update(free_bytes, member.storage.estimate_snapshot_bytes())
         member.on_disk_space_change()
         self._frontend.on_boot(member, opened)
         self._program.on_boot(member, opened.restored.entries)

@@ -69,7 +69,7 @@ class FullFollowers:
             return
         files = self._machine_files
         data_bytes = self._machine.memory_bytes if files is None else files.measure_size()
-        needed_bytes = self._storage.next_snapshot_bytes if files is None else data_bytes
+        needed_bytes = self._storage.estimate_snapshot_bytes() if files is None else data_bytes
         is_due = now - self._paused_at >= self._pause_us(data_bytes)
         if is_due and self._disk_space.has_space_for_snapshot(needed_bytes):
             self._paused_at, self._last_data_bytes = now, data_bytes

@@ -185,20 +185,20 @@ class Storage:
         """True while a snapshot is being written."""
         return self.snapshot_started_at is not None
 
-    @property
-    def next_snapshot_bytes(self) -> int:
-        """An upper estimate of the next snapshot's size, or of the rest of the current one.
+    def estimate_snapshot_bytes(self, unapplied_bytes: int = 0) -> int:
+        """Return an upper estimate of the next snapshot's size, or of the rest of the current one.
 
-        The next snapshot is no larger than the data in memory, nor than the last snapshot plus the
-        log that has been written since.
+        The next snapshot is no larger than the data in memory plus the `unapplied_bytes` of entries
+        that it will also cover, nor than the last snapshot plus the log that was written since.
         """
         if as_machine_files(self._machine) is not None:
             return 0  # the next one is a checkpoint
         last_bytes, data_bytes = self.log.snapshots.size_bytes, self._machine.memory_bytes
         if self._snapshot is not None:
             return max(0, (data_bytes or last_bytes) - self._snapshot.writer.size_bytes)
-        # The state machine of an embedding program does not know its size, and reports 0.
-        return min(data_bytes, last_bytes + self.log.file_bytes) if data_bytes else last_bytes
+        if not data_bytes:
+            return last_bytes  # the state machine of an embedding program does not know its size
+        return min(data_bytes + unapplied_bytes, last_bytes + self.log.file_bytes)
 
     @property
     def freed_by_snapshot_bytes(self) -> int:

@@ -66,6 +66,20 @@ def test_a_deletion_frees_a_follower_that_is_far_behind(disks, does_leader_die):
     assert OK == disks.world.client(disks.world.leader()).execute("SET a 1")
 
 
+def test_a_node_keeps_space_for_the_snapshot_of_entries_that_it_has_not_applied(world):
+    disks = Disks(world)
+    disks.write(1)
+    disks.small.cut_off()
+    disks.other.cut_off()
+    disks.client.send(f"SET a {VALUE}", f"SET b {VALUE}", f"SET c {VALUE}")
+    world.run(10)
+
+    disks.leader.tell(DiskSpaceMeasured(RESERVE_BYTES + 3 * len(VALUE) // 2))
+    world.settle()
+
+    assert not disks.leader.raft.has_disk_space
+
+
 def test_the_leader_names_a_full_follower_and_takes_few_snapshots_for_it(disks):
     snapshots = set()
     for number in range(20):
