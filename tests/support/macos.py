@@ -36,6 +36,11 @@ def _fcntl(file, command, argument=0, /):
     return _linux_fcntl(file, command, argument)
 
 
+def is_linux():
+    """Return whether this is Linux, and the imitation has not hidden its interfaces."""
+    return sys.platform == "linux" and hasattr(select, "epoll")
+
+
 def imitate(*, uses_kernel=False):
     """Start the imitation. If the process `uses_kernel`, constants keep the numbers of Linux."""
     vars(fcntl).update(F_FULLFSYNC=_F_FULLFSYNC, fcntl=_fcntl)

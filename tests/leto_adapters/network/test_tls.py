@@ -22,6 +22,7 @@ from leto_adapters.commands import certs, recover, status
 from leto_adapters.network.certificates import Tls, describe_ssl_error
 from leto_adapters.network.dialer import CannotConnect, connect
 from leto_adapters.network.tls import AcceptedStream, DialledStream, HandshakeQueue
+from leto_adapters.runtime import disk
 from leto_adapters.startup.option_values import read_cluster_secrets
 from leto_adapters.startup.reload import Reloader
 from tests.support.certificates import certificates, files_in, flags_for
@@ -321,6 +322,7 @@ def test_certificates_are_synced_before_they_are_renamed(tmp_path, monkeypatch):
         synced.append((os.fstat(descriptor).st_ino, names))
 
     monkeypatch.setattr(os, "fsync", record)
+    monkeypatch.setattr(disk, "FULL_SYNC", None)  # which macOS would use instead
 
     certs.create_certificates(tmp_path, [])
 

@@ -10,6 +10,7 @@ import pytest
 
 from leto_adapters.runtime.driver import process_use
 from leto_adapters.runtime.resources import HeapTrimmer, cgroup_limit_files, raise_file_limit
+from tests.support.macos import is_linux
 
 
 @pytest.mark.parametrize(
@@ -66,6 +67,7 @@ def test_a_limit_of_addresses_leaves_less_for_memory():
     assert 0 < int(printed) < 1 << 30
 
 
+@pytest.mark.skipif(not is_linux(), reason="needs /proc")
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can trim its heap")
 def test_freed_values_stop_counting_as_resident_when_memory_is_scarce():
     values = [b"%d" % number * 5_000 for number in range(1_000, 4_000)]  # 60 MB
