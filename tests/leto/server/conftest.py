@@ -286,6 +286,15 @@ class Machine:
             self._do(job)
         self.world.settle()
 
+    def release_disk_with(self, event):
+        """Release the disk, so that its results and then this event arrive in one turn."""
+        self.holds_disk = False
+        jobs, self.jobs = self.jobs, []
+        for job in jobs:
+            self._do(job)
+        results = [self.world.queue.pop()[2] for _ in jobs]
+        self.handle(*reversed(results), event)
+
     def finish_disk_job(self):
         """Do the oldest job that is held, if there is one."""
         if self.jobs:

@@ -12,6 +12,7 @@ from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
 from leto.server.log import errors
 from leto.server.log.members.membership import Membership, check_peer_address
+from leto.server.world import BytesReceived
 
 
 def names(machine):
@@ -39,6 +40,22 @@ def test_join_of_an_address_whose_node_has_another_name_is_refused(world):
     reply = client.execute("JOIN 127.0.0.1:25379 id3")
 
     assert "is named 'id2', not 'id3'; nothing was changed" in text(reply)
+
+
+def test_a_join_does_not_undo_a_leave_that_follows_its_commit_at_once(world):
+    founder, joiner = world.founded(), world.machine(2, join=1)
+    leaving = world.client(founder)
+    founder.holds_disk = True
+    joiner.start()
+    while not founder.raft.configuration.named("id2"):
+        founder.do_one_job()
+    joiner.kill()  # so that it sends no other JOIN
+
+    founder.release_disk_with(BytesReceived(leaving.connection, b"LEAVE id2\r\n"))
+    world.run(1_000)
+
+    assert [OK] == leaving.received()
+    assert ["id1"] == names(founder)
 
 
 def test_a_repeated_join_waits_for_the_new_address_too(world):
