@@ -115,3 +115,16 @@ def test_a_loop_of_symbolic_links_is_reported(tmp_path):
         DataDirectory(tmp_path / "loop" / "data")
 
     assert not raised.value.may_pass
+
+
+@pytest.mark.extended
+def test_a_second_close_does_not_release_the_lock_of_the_next_holder(tmp_path):
+    first = DataDirectory(tmp_path)
+    first.close()
+    second = DataDirectory(tmp_path)  # it gets the same descriptor numbers
+
+    first.close()
+
+    with pytest.raises(DirectoryUnusable, match="in use"):
+        DataDirectory(tmp_path)
+    second.close()

@@ -12,6 +12,7 @@ import pytest
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.replicated import replicate
 from leto_adapters.replicated.sqlite import Sqlite
+from leto_adapters.replicated.sqlite.checkpoints import Checkpoints
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.replicated.sqlite.readers import begin_reading, connect_read_only
 from leto_sim.hosts import HostWorld
@@ -112,3 +113,28 @@ def test_a_node_syncs_neither_file_in_its_event_loop_and_keeps_the_user_version(
 
     assert wal_bytes < 500_000  # half of what was written
     assert [(7,)] == rows
+
+
+@both_stores
+def test_the_wal_is_reused_after_a_frozen_state_has_been_copied(new_machine):
+    def program():
+        with closing(new_machine()) as machine:
+            machine.open(Path.cwd())
+            machine.freeze()(Path("copy").absolute())
+            write_steadily(machine, 5)
+            return count_wal_frames()
+
+    assert run_on_a_host(program) <= 2 * COMMITS_PER_CHECKPOINT
+
+
+@both_stores
+def test_sqlite_does_not_checkpoint_in_a_large_commit(new_machine, tmp_path, monkeypatch):
+    # In a checkpoint of its own, SQLite would block the event loop, and ignore a failed sync.
+    monkeypatch.setattr(Checkpoints, "on_committed", lambda _: None)
+    with closing(new_machine()) as machine:
+        machine.open(tmp_path)
+        size_bytes = store_file(tmp_path).stat().st_size
+
+        machine.commit({b"key": bytes(5 << 20)})  # by default, 1,000 pages of 4 KiB cause one
+
+        assert size_bytes == store_file(tmp_path).stat().st_size
