@@ -192,3 +192,25 @@ def test_an_idle_worker_gets_the_job_of_a_dead_one_that_it_never_saw_waiting(lib
     run(library, test)
 
     assert ["n1", "n2"] == workers
+
+
+def test_a_job_that_takes_longer_than_its_ttl_is_done_once(library):
+    events = []
+
+    async def work(_app, _counter, queue):
+        async with queue.job(ttl_s=1):
+            events.append("started")
+            await asyncio.sleep(2.5)
+        events.append("done")
+
+    async def put_and_work(app, counter, queue):
+        await queue.put("mail")
+        await work(app, counter, queue)
+
+    def test(w):
+        start_all(w, library, put_and_work, work, idle)
+        wait_for(lambda: len(events) >= 2, "the job does not end", within_s=10)
+
+    run(library, test)
+
+    assert ["started", "done"] == events
