@@ -158,7 +158,7 @@ def run_steps(target):
     for step, writable in ((RECORD, target.index.parent), (MUTATE, None)):
         command = [sys.executable, "-m", __package__, "--step", step, target.package, *sys.argv[1:]]
         if target.needs_sandbox:
-            exit_code = sandbox.run(command, writable=writable)
+            exit_code = sandbox.run(command, readable=[target.index.parent], writable=writable)
         else:
             exit_code = subprocess.run(command, check=False).returncode
         if exit_code:

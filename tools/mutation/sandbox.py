@@ -19,17 +19,21 @@ _PRIVATE = (_TEMPORARY, Path("/dev"), Path("/proc"), Path("/run"))  # /run has t
 _REFUSAL = "mutations of the adapters run only in a sandbox"
 
 
-def run(command: Sequence[str], *, writable: Path | None = None) -> int:
+def run(
+    command: Sequence[str], *, readable: Sequence[Path] = (), writable: Path | None = None
+) -> int:
     """Run a command in a new sandbox, and return its exit code.
 
     Args:
         command: The program and its arguments.
+        readable: Directories that the command must see, even if they lie below /tmp.
         writable: A directory that the command may change. Mutated code never gets one.
     """
     if (bubblewrap := shutil.which("bwrap")) is None:
         raise SystemExit(f"{_REFUSAL}, which needs Linux and bwrap (Debian: bubblewrap)")
     # These stay visible even if they lie below /tmp.
     needed = {Path.cwd(), Path(sys.prefix), Path(sys.base_prefix), Path(__file__).parents[2]}
+    needed.update(folder.resolve() for folder in readable)
     with TemporaryDirectory(prefix="leto-sandbox-") as temporary:
         options = [
             *("--unshare-all", "--cap-drop", "ALL", "--die-with-parent", "--new-session"),
