@@ -170,7 +170,7 @@ class Queue(Primitive, Generic[T]):
         That includes jobs whose claim has expired, and failed jobs whose retry this connection has
         delayed. Only `job` requeues them, so a worker that polls must see them.
         """
-        keys = self._name, f"{self._name}:until"
+        keys = _keys_of_queue(self._name)[:2]
         delaying = delaying_holder_ids(self._session, self._name)
         return int(
             await self._session.read("EVAL_RO", scripts.COUNT_JOBS, len(keys), *keys, *delaying)
@@ -202,18 +202,19 @@ class Queue(Primitive, Generic[T]):
         )
 
 
+def _keys_of_queue(name: str) -> tuple[str, str, str]:
+    """Return the keys of the waiting jobs, of the claims' deadlines, and of the claimed jobs."""
+    return name, f"{name}:until", f"{name}:taken"
+
+
 class _QueueClaim(JobClaim[Job[T]]):
     """A claim of the next job of a queue in the cluster."""
 
     def __init__(self, session: Session, name: str, codec: Codec, ttl_ms: int) -> None:
-        """Prepare to claim a job of the queue `name`, whose items `codec` decodes.
-
-        The queue has three Redis keys: the list of waiting jobs, the deadlines of the claims
-        (`:until`), and the claimed jobs (`:taken`).
-        """
+        """Prepare to claim a job of the queue `name`, whose items `codec` decodes."""
         super().__init__(ttl_ms, session, name)
         self._session = session
-        self._keys = name, f"{name}:until", f"{name}:taken"
+        self._keys = _keys_of_queue(name)
         self._codec = codec
         self._is_unreadable = False
 
