@@ -12,8 +12,8 @@ Invariants:
 from functools import partial
 from typing import Final
 
-from leto.raft.actions import Outcome
-from leto.raft.types import Micros
+from leto.raft.actions import Outcome, SnapshotDone
+from leto.raft.types import Index, Micros
 from leto.server.host.disk_space import SNAPSHOT_REQUEST_INTERVAL_US
 from leto.server.host.host import Host
 from leto.server.log.machine import LoggedMachine
@@ -73,7 +73,8 @@ class FullFollowers:
         is_due = now - self._paused_at >= self._pause_us(data_bytes)
         if is_due and self._disk_space.has_space_for_snapshot(needed_bytes):
             self._paused_at, self._last_data_bytes = now, data_bytes
-            self._raft_driver.request_snapshot(partial(self._on_done, now), needs_content=True)
+            on_done = partial(self._on_done, now, status.last_applied)
+            self._raft_driver.request_snapshot(on_done, needs_content=True)
 
     def _pause_us(self, data_bytes: int) -> Micros:
         """Return how long to wait after the last snapshot, now that the data has this size.
@@ -87,6 +88,9 @@ class FullFollowers:
             return _UNCHANGED_SIZE_PAUSE_FACTOR * max(pause_us, SNAPSHOT_REQUEST_INTERVAL_US // 2)
         return max(pause_us, SNAPSHOT_REQUEST_INTERVAL_US)
 
-    def _on_done(self, requested_at: Micros, _outcome: Outcome) -> None:
+    def _on_done(self, requested_at: Micros, applied_index: Index, outcome: Outcome) -> None:
+        if not isinstance(outcome, SnapshotDone) or outcome.last_included.index < applied_index:
+            # The request has shared a snapshot of older data, which may have been much larger.
+            self._last_data_bytes = None
         self._paused_at = self._turn.now
         self._last_duration_us = self._turn.now - requested_at
