@@ -66,6 +66,29 @@ def test_a_deletion_frees_a_follower_that_is_far_behind(disks, does_leader_die):
     assert OK == disks.world.client(disks.world.leader()).execute("SET a 1")
 
 
+def test_a_deletion_during_the_leaders_snapshot_frees_the_follower_too(disks, world):
+    leader = disks.leader
+    disks.write(1)
+    world.run(20_000)  # the next snapshot for the full follower is due
+    disks.other.holds_disk = True
+    disks.client.send("DEL " + " ".join(f"key{number}" for number in range(1, 40)))
+    world.run(10)
+    leader.holds_disk = True
+    world.client(leader).send("SNAPSHOT")
+    disks.other.release_disk()
+    world.run(10)
+    assert [39] == disks.client.received()
+    while leader.consensus.storage.is_taking_snapshot:
+        leader.finish_disk_job()
+        world.run(1)
+
+    disks.run(100)  # the snapshot is written, but not yet recorded in the log
+    leader.release_disk()
+    disks.run(5_000)
+
+    assert disks.small.raft.has_disk_space
+
+
 def test_a_node_keeps_space_for_the_snapshot_of_entries_that_it_has_not_applied(world):
     disks = Disks(world)
     disks.write(1)
