@@ -18,6 +18,7 @@ from leto_sim.systems.servers.model.reference import ReferenceModel
 from leto_sim.world.result import PropertyViolated
 
 LISTS_ALL_KEYS: Final = "a standalone node lists the keys of all shards"
+_LIBRARY_BYTES: Final = 100  # of each library in the state that the shards share
 
 
 class SharedUsers:
@@ -54,9 +55,14 @@ class SharedUsers:
 
 
 class SharedLibraries:
-    """The record of the libraries that were loaded and deleted. Each is changed at most twice."""
+    """The record of the libraries that were loaded and deleted. Each is changed at most twice.
 
-    def __init__(self) -> None:
+    The manual limits all users, functions and parameters together to `write_bytes_max`. So the
+    libraries that may exist take at most half of that.
+    """
+
+    def __init__(self, write_bytes_max: int) -> None:
+        self._count_max = write_bytes_max // 2 // _LIBRARY_BYTES
         self._library_count = 0
         self._must_exist: dict[bytes, bool] = {}  # without those whose change is undecided
 
@@ -66,9 +72,11 @@ class SharedLibraries:
         It usually also reads a key, and so runs in that key's shard.
         """
         existing = [name for name, exists in self._must_exist.items() if exists]
-        loads = not existing or bool(rng.randrange(2))
+        deleted_count = len(self._must_exist) - len(existing)
+        has_room = self._library_count - deleted_count < self._count_max
+        loads = has_room and (not existing or bool(rng.randrange(2)))
         self._library_count += loads
-        name = b"library%d" % self._library_count if loads else rng.choice(existing)
+        name = b"library%d" % self._library_count if loads else rng.choice(existing or [b"missing"])
         self._must_exist.pop(name, None)
         source = b"#!lua name=%b\nredis.register_function('%b', function() end)" % (name, name)
         change = (b"FUNCTION", b"LOAD", source) if loads else (b"FUNCTION", b"DELETE", name)
