@@ -1,4 +1,4 @@
-"""What `leto check` says about the files of a state machine on disk."""
+"""`leto check` reports damage in the files of a state machine on disk."""
 
 import sqlite3
 from contextlib import closing

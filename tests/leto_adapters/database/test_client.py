@@ -1,4 +1,4 @@
-"""Which user of a database starts the process of its node."""
+"""The choice of the database user that starts the process of the node."""
 
 import fcntl
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""What a node tells a fake leader when it asks for the write lock."""
+"""A node reports its progress to a fake leader when it asks for the write lock."""
 
 import asyncio
 import math

@@ -1,4 +1,4 @@
-"""What a custom driver learns of a failing disk, and of a peer that breaks the protocol."""
+"""A custom driver gets an error if its disk fails, or if a peer breaks the protocol."""
 
 import errno
 import os

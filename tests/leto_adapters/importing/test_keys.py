@@ -1,4 +1,4 @@
-"""What an import reports when a fake Redis server does not let it read a key completely."""
+"""An import reports each key that it cannot read completely from a fake Redis server."""
 
 from unittest import mock
 

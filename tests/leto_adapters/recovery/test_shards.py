@@ -1,4 +1,4 @@
-"""Which nodes `leto recover` takes for the members of a shard."""
+"""`leto recover` takes the members of a shard from its newest configuration."""
 
 import pytest
 
