@@ -7,6 +7,7 @@ from leto.raft import Config
 from leto.raft.entries import Command
 from leto.resp import encode_requests
 from leto.server import Limits, WriteMode
+from leto.server.log import errors
 from leto.server.log.entries import HEADER, batch_spans, encode_ticket
 from leto.wire import ForwardedBatch
 
@@ -161,3 +162,17 @@ def test_a_key_expires_although_the_entry_that_would_have_expired_it_was_given_u
     world.run(500)
 
     assert world.client(machine).execute("GET k") is None
+
+
+def test_writes_are_rejected_with_a_refused_switch_of_the_level_that_fills_its_entry(world):
+    raft = Config(uncommitted_bytes_max=10)
+    leader, follower = world.cluster(2, raft=raft, limits=Limits(batch_bytes_max=10))
+    client = world.client(leader)
+    follower.holds_disk = True
+
+    client.send("SET a 1")  # the first write of a log needs a switch
+    world.run(10)
+    follower.release_disk()
+
+    assert [errors.TOO_MUCH_UNCOMMITTED] == client.received()
+    assert client.execute("GET a") is None
