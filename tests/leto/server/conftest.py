@@ -280,20 +280,20 @@ class Machine:
 
     def release_disk(self):
         """Do the jobs that were held, and hold no more."""
-        self.holds_disk = False
-        jobs, self.jobs = self.jobs, []
-        for job in jobs:
-            self._do(job)
+        self._do_held_jobs()
         self.world.settle()
 
     def release_disk_with(self, event):
         """Release the disk, so that its results and then this event arrive in one turn."""
+        results = [self.world.queue.pop()[2] for _ in self._do_held_jobs()]
+        self.handle(*reversed(results), event)
+
+    def _do_held_jobs(self):
         self.holds_disk = False
         jobs, self.jobs = self.jobs, []
         for job in jobs:
             self._do(job)
-        results = [self.world.queue.pop()[2] for _ in jobs]
-        self.handle(*reversed(results), event)
+        return jobs
 
     def finish_disk_job(self):
         """Do the oldest job that is held, if there is one."""
