@@ -5,10 +5,10 @@ import pytest
 
 from leto.raft import Config
 from leto.raft.entries import Command
-from leto.resp import encode_requests
+from leto.resp import OK, encode_requests
 from leto.server import Limits, WriteMode
-from leto.server.log import errors
 from leto.server.log.entries import HEADER, batch_spans, encode_ticket
+from leto.server.world import DiskSpaceMeasured
 from leto.wire import ForwardedBatch
 
 
@@ -164,15 +164,21 @@ def test_a_key_expires_although_the_entry_that_would_have_expired_it_was_given_u
     assert world.client(machine).execute("GET k") is None
 
 
-def test_writes_are_rejected_with_a_refused_switch_of_the_level_that_fills_its_entry(world):
-    raft = Config(uncommitted_bytes_max=10)
-    leader, follower = world.cluster(2, raft=raft, limits=Limits(batch_bytes_max=10))
-    client = world.client(leader)
+def test_a_switch_of_the_level_that_fills_its_entry_is_not_repeated(world):
+    leader, follower = world.cluster(2, limits=Limits(batch_bytes_max=10))
+    client, index = world.client(leader), leader.raft.last_log.index
     follower.holds_disk = True
 
     client.send("SET a 1")  # the first write of a log needs a switch
     world.run(10)
     follower.release_disk()
 
-    assert [errors.TOO_MUCH_UNCOMMITTED] == client.received()
-    assert client.execute("GET a") is None
+    assert [OK] == client.received()
+    assert index + 2 == leader.raft.last_log.index
+
+
+def test_writes_are_rejected_with_a_refused_switch_of_the_level_that_fills_its_entry(world):
+    machine = world.founded(limits=Limits(batch_bytes_max=10))
+    machine.tell(DiskSpaceMeasured(0))
+
+    assert "MISCONF" in world.client(machine).execute("DEL a").message
