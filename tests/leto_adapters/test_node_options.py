@@ -108,6 +108,7 @@ INTERFACES = {
 }
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("omitted", ["secret", "secret_file"])
 @pytest.mark.parametrize("interface", INTERFACES)
 def test_each_option_passes_through_each_interface(interface, omitted):

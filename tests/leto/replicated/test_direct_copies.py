@@ -45,6 +45,7 @@ def outcome(codec, value):
         return str(error)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("annotation", [*TYPES, list[Any]], ids=str)
 @given(data=st.data())
 def test_the_result_is_that_of_a_level_without_the_shortcut(annotation, data):

@@ -241,6 +241,7 @@ def test_an_integer_becomes_the_first_member_that_accepts_it_and_never_loses_dig
         codec.encode(2**60 + 1)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("level", [PROGRAMS_LEVEL, UNWRAPPED_TYPES_LEVEL])
 @given(PAIRS)
 @example((float | Cents, 7))

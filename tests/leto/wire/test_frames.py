@@ -59,6 +59,7 @@ LONG_STREAM = encode_frame(5, [LONG_BODY]).joined()
 LONG_AT = {5: 8}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("piece_bytes", [300_000, 999_999, len(LONG_STREAM) - 2, 5])
 def test_a_long_string_comes_apart_from_its_frame_however_that_is_cut(piece_bytes):
     data = (LONG_STREAM + stream_of([Frame(1, b"next")])) * 2

@@ -173,6 +173,7 @@ def test_an_ordinary_database_is_imported_with_its_wal_and_exported(replica, tmp
         assert [("ok",)] == exported.execute("pragma integrity_check").fetchall()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(3))
 def test_reclaiming_leaves_exactly_the_blocks_in_use_and_changes_no_checksum(replicas, seed):
     rng, (replica, other), pending = random.Random(seed), replicas, []

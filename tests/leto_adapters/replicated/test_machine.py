@@ -101,6 +101,7 @@ def alone(tmp_path):
     return Place(tmp_path, 1)
 
 
+@pytest.mark.extended
 async def test_every_node_calls_and_each_call_is_done_once(place):
     async with place.opened(Shop, Shop, Shop) as shops:
         calls = [shops[0].add(1) for _ in range(1_200)]  # more than a session has numbers

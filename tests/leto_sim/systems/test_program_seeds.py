@@ -7,6 +7,7 @@ from leto_sim.levels import level_named, run_seed
 pytestmark = pytest.mark.filterwarnings("ignore::leto_sim.runs.limits.ConstantsAreCompiled")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "level, seed",
     [

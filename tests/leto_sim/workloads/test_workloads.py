@@ -237,6 +237,7 @@ def test_a_lock_that_anyone_can_free_fails(seed):
     assert LINEARIZABILITY == result.violation.property_name
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("level", ["node", "server"])
 def test_a_correct_lock_passes_by_the_order_of_the_log(level, monkeypatch):
     monkeypatch.delattr(workloads, "check_history")

@@ -176,6 +176,7 @@ def run_seed(seed):
         assert not log.leader.effects.lost_fields, (seed, bodies)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "seeds", [range(50), pytest.param(range(50, 10_000), marks=pytest.mark.thorough)], ids=str
 )

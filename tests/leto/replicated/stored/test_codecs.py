@@ -80,6 +80,7 @@ def copies(log, scope):
     return [dict(machine.items.items()) for machine in machines]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("rule", ["reject", "rewrite"])
 @pytest.mark.parametrize("name", CLASSES)
 def test_an_old_value_can_be_read_changed_moved_and_returned(name, rule):
