@@ -123,10 +123,13 @@ class ReplyQueue:
 
     def holds_back_requests(self) -> bool:
         """Return whether an exclusive reply is unresolved, so that later requests must wait."""
+        self._forget_resolved()
+        return bool(self.exclusive)
+
+    def _forget_resolved(self) -> None:
         exclusive = self.exclusive
         while exclusive and not exclusive[0].is_unresolved():
             self._head_callbacks.pop(exclusive.popleft(), None)  # it may have timed out unstarted
-        return bool(exclusive)
 
     def may_have_unresolved(self) -> bool:
         """Return whether a request may still lack its result. A long queue is not searched."""
@@ -288,6 +291,8 @@ class ReplyQueue:
             queue.popleft()
             if isinstance(head, PendingRead):
                 self._replace_by_remainder(head, 0)
+        if self.exclusive and not queue:
+            self._forget_resolved()  # an idle client would keep its last reply in memory
         if self._filter is not None:
             ready = self._filter.filter_replies(ready)
         output = b"".join(ready)

@@ -49,3 +49,16 @@ def test_commands_that_nobody_can_notice_do_not_split_a_pipeline(world):
 
     expected = [1, Simple("PONG"), OK, OK, Simple("QUEUED"), (1,), b"x", 2]
     assert (expected, entry_count + 1) == (client.received(), len(machine.applied))
+
+
+def test_an_idle_client_does_not_keep_its_last_exclusive_reply_in_memory(world):
+    machine = world.founded()
+    client = world.client(machine)
+    (connection,) = machine.node.status.clients.connected.values()
+    client.send("BLPOP jobs 0")
+
+    world.client(machine).execute("RPUSH jobs large")
+    world.run(100)
+
+    assert [(b"jobs", b"large")] == client.received()
+    assert not connection.replies.exclusive
