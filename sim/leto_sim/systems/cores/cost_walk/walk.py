@@ -91,7 +91,9 @@ class CostWalk(Walk):
         self._writer = SteadyWriter(self.system, _COMMAND_BYTES)
         self.system.clients.append(self._writer)
         entry_bytes = ENTRY_OVERHEAD_BYTES + NUMBER_BYTES + _COMMAND_BYTES
-        self._cluster.checker_set.add(TrafficChecker(self._config, entry_bytes))
+        self._cluster.checker_set.add(
+            TrafficChecker(self._config, entry_bytes, lambda: self.scheduler.now)
+        )
         self._impaired: tuple[CoreHost, _Impairment] | None = None
 
     def _create_system(self, scenario: WalkScenario, *, traced: bool) -> CoreSystem:

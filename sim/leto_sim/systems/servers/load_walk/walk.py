@@ -117,7 +117,9 @@ class LoadWalk(Walk):
             system.execute((b"CONFIG", b"SET", b"overload-policy", b"wait"))
         self._load.start()
         self._measure_disks()
-        system.checkers.add(TrafficChecker(system.scenario.config, _ENTRY_BYTES_MAX))
+        system.checkers.add(
+            TrafficChecker(system.scenario.config, _ENTRY_BYTES_MAX, lambda: self.scheduler.now)
+        )
 
     def _measure_disks(self) -> None:
         """Report the free space every second, as the real runtime does."""
