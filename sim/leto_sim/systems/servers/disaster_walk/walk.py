@@ -26,6 +26,7 @@ from leto_sim.systems.servers.disaster_walk.datacenter import (
     Snapshot,
 )
 from leto_sim.systems.servers.disaster_walk.production import KEYS, PossibleValues, Production
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND
 
@@ -137,14 +138,29 @@ class DisasterWalk(Walk):
             machine.wipe()
         self._settle()
 
-    def _listed_addresses(self) -> Sequence[str]:
-        """Return the addresses in the shard maps of the running production nodes."""
+    def _listed_addresses(self, *, only_own_shard: bool = False) -> Sequence[str]:
+        """Return the addresses in the shard maps of the running production nodes.
+
+        With `only_own_shard`, these are the addresses of the shards that have a running node.
+        """
         return [
             node.address
             for machine in self._production.running
             for shard in (machine.shard_map.shards if machine.shard_map else ())
+            if not only_own_shard or shard.shard_id == machine.shard_id
             for node in shard.nodes
         ]
+
+    def _is_served_unfenced(self, machine: DatacenterMachine) -> bool:
+        """Return whether a restored node has the address of a member of a running shard.
+
+        The other shards only stop a node at the address of a shard that no longer answers.
+        """
+        is_restored = machine.shard_id in self._production.restored_values
+        if is_restored and machine.address in self._listed_addresses(only_own_shard=True):
+            self.journal.count_exemption(Exemption.RESTORED_BESIDE_LIVE_SHARD)
+            return True
+        return False
 
     def _choose_shard(self, rng: Random) -> Sequence[DatacenterMachine]:
         """Return the machines of a random production shard that still has some."""
@@ -165,7 +181,11 @@ class DisasterWalk(Walk):
             for machine in self._datacenter.running
             if machine in production.running
             # A restored shard may serve before RAFT MEET, but an empty cluster must not.
-            or (machine.address in listed_addresses and machine.shard_map is None)
+            or (
+                machine.address in listed_addresses
+                and machine.shard_map is None
+                and not self._is_served_unfenced(machine)
+            )
         ]
         for key in KEYS if entry_points else ():
             production.read(rng.choice(entry_points), key)
