@@ -1,5 +1,6 @@
 """The error for the parts of the simulator and of the adapters that do not run on Windows."""
 
+import sys
 from importlib.util import find_spec
 
 
@@ -13,5 +14,6 @@ def require_posix(feature: str) -> None:
         raise UnsupportedSystem(
             f"{feature} needs a POSIX system, such as Linux. On Windows, run it in WSL"
             " (the Windows Subsystem for Linux).",
-            name="fcntl",
+            # From 3.15, a traceback replaces the message if the name is that of a standard module.
+            name="fcntl" if sys.version_info < (3, 15) else None,
         )
