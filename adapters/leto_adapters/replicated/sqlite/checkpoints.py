@@ -79,6 +79,14 @@ class Checkpoints:
         if self._copying is None and self._backlog >= self._interval:
             self._start_copying()
 
+    def prepare_between_transactions(self, writer: sqlite3.Connection) -> Future[bool] | None:
+        """Call `prepare_to_write`, unless the writer's connection is in a transaction.
+
+        During a restart, the connection is not asked. A new SQLite would block until it is free.
+        """
+        is_in_transaction = self._restarting is None and writer.in_transaction
+        return None if is_in_transaction else self.prepare_to_write()
+
     def prepare_to_write(self) -> Future[bool] | None:
         """Return None if a transaction may begin, or else what to wait for before asking again.
 

@@ -163,7 +163,7 @@ class Writer:
 
     def prepare_to_write(self) -> Future[bool] | None:
         """Return None if the connection is free, or else the checkpoint that is using it."""
-        return None if self._connection.in_transaction else self._checkpoints.prepare_to_write()
+        return self._checkpoints.prepare_between_transactions(self._connection)
 
     def commit(self, notes: Mapping[bytes, bytes | None], *, may_checkpoint: bool) -> None:
         """Commit the open transaction with `notes`; perhaps also start a checkpoint."""

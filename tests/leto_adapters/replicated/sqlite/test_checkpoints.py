@@ -2,10 +2,12 @@
 
 import asyncio
 import sqlite3
+import threading
 import time
 from concurrent.futures import wait
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -138,3 +140,21 @@ def test_sqlite_does_not_checkpoint_in_a_large_commit(new_machine, tmp_path, mon
         machine.commit({b"key": bytes(5 << 20)})  # by default, 1,000 pages of 4 KiB cause one
 
         assert size_bytes == store_file(tmp_path).stat().st_size
+
+
+def test_the_writers_connection_is_not_touched_while_a_restart_uses_it(tmp_path):
+    is_released = threading.Event()
+
+    def run(_statement):
+        is_released.wait()
+        raise sqlite3.OperationalError("database or disk is full")
+
+    checkpoints = Checkpoints(tmp_path / "data.db", run, measure=lambda: 0, interval=0)
+    checkpoints._on_copied(SimpleNamespace(copied=0, left=0))
+    try:
+        restart = checkpoints.prepare_between_transactions(writer=None)
+    finally:
+        is_released.set()
+        checkpoints.close()
+
+    assert restart is not None
