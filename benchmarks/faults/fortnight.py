@@ -1,7 +1,7 @@
 """Replay two weeks of incidents in minutes, to check that the operations manual covers them.
 
 Three machines (network namespaces, each with its own disk and clock) are set up as the manual says,
-and run the last release. Nodes are restarted as by `examples/deploy/leto.service`. Prometheus
+and run an earlier release. Nodes are restarted as by `examples/deploy/leto.service`. Prometheus
 evaluates the alerts of `examples/monitoring`, with minutes shortened to seconds, and an application
 writes throughout.
 
@@ -44,7 +44,7 @@ from leto_adapters.commands import certs
 from leto_adapters.processes import wait_until
 
 ROOT = Path(__file__).parents[2]
-LAST_RELEASE = "3a5db37dec870ed359c67581ff12c24ca49928fa"
+EARLIER_RELEASE = "3a5db37dec870ed359c67581ff12c24ca49928fa"  # at command level 3
 NEVER_REPEATED = (2, 4, 5)  # exit codes after which the systemd unit does not restart a node
 WATCHER_PORT = 9090
 HEALS_WITHIN_S = 90.0
@@ -307,13 +307,13 @@ def firing() -> set[str]:
 
 def _earlier_release(scratch: Path) -> dict[str, str]:
     packed = subprocess.run(
-        ["git", "archive", LAST_RELEASE, "leto", "adapters"],
+        ["git", "archive", EARLIER_RELEASE, "leto", "adapters"],
         cwd=ROOT,
         capture_output=True,
         check=False,
     )
     if packed.returncode:
-        raise Failure(f"this is not a full clone: it lacks {LAST_RELEASE}")
+        raise Failure(f"this is not a full clone: it lacks {EARLIER_RELEASE}")
     (scratch / "earlier").mkdir()
     subprocess.run(["tar", "-x"], cwd=scratch / "earlier", input=packed.stdout, check=True)
     return {
