@@ -265,7 +265,7 @@ class Configuration:
         must not be joint.
         """
         assert not self.is_joint, "§4.3: a joint configuration must end before the next change"
-        target = self
+        target = attrs.evolve(self, is_forced=False)  # also if there are no changes
         for change in changes:
             target = target.with_change(change)
         assert target.has_distinct_members, "§4.1: ids, names and addresses must be unique"

@@ -65,6 +65,7 @@ def test_a_change_forgets_that_the_configuration_was_forced(make):
 
     assert not forced.changed([AddMember(make.member(2))]).is_forced
     assert not forced.changed([ChangeLease(500_000)]).is_forced
+    assert not forced.changed([]).is_forced
 
 
 def test_the_longest_lease_is_that_of_any_configuration_that_may_count():
