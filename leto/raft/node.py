@@ -450,6 +450,9 @@ class Node:
                 self._trace_commit()
         if leader.is_changing_membership:
             membership.leave_joint(state, leader)
+            if leader.may_commit:  # the old voters may have been all that held entries back
+                commitment.advance_commit_index(state, leader)
+                slow_disks.time_own_disk(state, leader)
         if leader.confirmation is not None:
             reads.finish_confirmed_reads(state, leader)
         if leader.confirmation is not None or leader.waiting_reads:

@@ -152,6 +152,19 @@ def test_a_joint_configuration_is_left_though_a_transfer_put_it_off(cluster, mak
     assert Committed(EntryId(1, 3)) == leader.answers[request]
 
 
+def test_what_the_new_voters_have_is_committed_as_soon_as_the_old_ones_have_left(cluster):
+    leader = cluster[1]
+    leader.change(RemoveMember(NodeId(2)), RemoveMember(NodeId(3)))
+    leader.propose(b"x")
+    while leader.writes:
+        leader.written()
+
+    leader.receive(2, matched(2))
+
+    assert not leader.status.configuration.is_joint
+    assert 3 == leader.status.commit_index
+
+
 def test_a_joining_member_that_lags_behind_is_not_promoted(cluster, make):
     leader = cluster[1]
     leader.change(AddMember(make.member(4, JOINING)))
