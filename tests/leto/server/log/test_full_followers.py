@@ -155,13 +155,17 @@ def test_a_restarted_node_still_frees_its_own_log(world):
 
 
 @pytest.mark.xfail(
-    reason="a full follower rejects a transaction that only deletes; send the deletions without"
-    " MULTI, or to another node",
+    reason="a full follower does not serve a transaction that only reads or deletes; send the"
+    " commands without MULTI, or to another node",
     raises=AssertionError,
 )
-def test_a_full_follower_passes_a_transaction_of_deletions_to_the_leader(disks):
+@pytest.mark.parametrize("command", ["EXISTS missing", "DEL missing"])
+def test_a_full_follower_passes_a_transaction_that_adds_no_data_to_the_leader(disks, command):
     client = disks.world.client(disks.small)
     client.execute("MULTI")
-    client.execute("DEL missing")
+    client.execute(command)
 
-    assert (0,) == client.execute("EXEC")
+    client.send("EXEC")
+    disks.run(1_000)
+
+    assert [(0,)] == client.received()
