@@ -110,7 +110,12 @@ def test_a_split_and_a_planned_stop_change_no_reply(redis, program):
     for tag in HASH_TAGS:
         comparison.run([(0, f"EVAL {SCRIPT} 1 @a"), (1, f"EVAL {SCRIPT} 1 @a"), *program], tag)
 
+    # A node takes its watches with it, so a transaction that spans its end is rightly aborted.
+    unwatched = [(client, command) for client, command in program if "WATCH @" not in command]
     new[1].ask_to_stop()
+    comparison.run(unwatched, HASH_TAGS[1])
+    world.run(1_000)
+    assert new[1].has_ended
     comparison.run(program, HASH_TAGS[1])
 
     comparison.close()
