@@ -8,7 +8,8 @@ import pytest
 RELEASE_0_5 = "8ac4a8267d1e0bda182f08e5732093a5fdcf9a0d"
 RELEASE_0_6 = "cecd25da3d2b42a91da783f2f49dd3022305ee06"
 RELEASE_0_7 = "ebc68d2c030367150efad21692a013697cf01130"
-PREVIOUS_RELEASE = RELEASE_0_7
+RELEASE_0_8 = "55a6fd97cd22b0ebff95365efd1c9cbbf5bf1b25"
+PREVIOUS_RELEASE = RELEASE_0_8
 
 
 def unpack(commit, directory):
