@@ -41,6 +41,7 @@ def app_with(field, body):
     return load(TYPES + source)["App"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "field, body, view, at_level_8, in_python",
     [

@@ -77,6 +77,7 @@ def test_with_each_byte_of_three_logs_flipped_the_result_is_right_or_names_a_gap
     assert repaired_count > 10 * gap_count > 0
 
 
+@pytest.mark.extended
 def test_one_damaged_log_among_intact_ones_is_always_repaired():
     for node, files in LOGS.items():
         others = [scan(LOGS[other]) for other in LOGS if other != node]

@@ -41,6 +41,7 @@ def test_ids_and_tokens_grow_and_stay_exact_whatever_the_clock_says(first_slot, 
         last_id = session_id
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("unix_ms", [NOW_MS, 0])
 def test_two_restores_of_one_backup_use_different_ids(unix_ms):
     first, second = SessionTable(), SessionTable()

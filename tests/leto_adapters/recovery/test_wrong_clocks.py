@@ -106,6 +106,7 @@ def test_a_trial_of_a_trial(new_site, capsys):
     assert_asks_or_names(site, capsys, folder.cluster_id)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("days", [-1, 1])
 def test_a_forced_recovery_beside_a_majority_that_kept_serving(new_site, capsys, days):
     site = new_site(3)

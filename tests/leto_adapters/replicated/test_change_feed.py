@@ -60,6 +60,7 @@ async def take(feed, count):
     return [await anext(feed) for _ in range(count)]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_shared", [False, True])
 async def test_all_nodes_have_the_same_changes_and_indexes(options, is_shared):
     async with (

@@ -72,6 +72,7 @@ async def test_an_object_continues_in_a_new_epoch(options, tmp_path, command):
         assert old_token < await take_token(counter) < 2**53
 
 
+@pytest.mark.extended
 async def test_a_database_continues_in_a_new_epoch_on_all_nodes(options, tmp_path):
     old, new = options
     async with replicate(Sqlite(), **old) as db:

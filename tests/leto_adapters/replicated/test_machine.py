@@ -116,6 +116,7 @@ async def test_every_node_calls_and_each_call_is_done_once(place):
         await shops[0].add(1)
 
 
+@pytest.mark.extended
 async def test_machines_in_a_machine_have_commands_of_their_own(place):
     async with place.opened(Shop, Shop, Shop) as (a, b, c):
         await a.prices.set("tea", 2)
@@ -226,6 +227,7 @@ async def _hold_without(shop, others):
         await asyncio.gather(others.aclose(), asyncio.sleep(60))
 
 
+@pytest.mark.extended
 async def test_a_job_is_done_once_or_waits_again(place):
     async with place.opened(Shop, Shop, Shop) as (a, b, c):
         waiting = asyncio.create_task(_first(c.orders))
@@ -244,6 +246,7 @@ async def _first(queue, *, fails=False):
         return 1 / 0 if fails else job.item
 
 
+@pytest.mark.extended
 async def test_a_new_command_waits_until_every_node_knows_it(place):
     async with AsyncExitStack() as mine, AsyncExitStack() as old:
         a, b, _ = await asyncio.gather(

@@ -16,6 +16,7 @@ def test_without_a_machine_registers_are_simulated():
     assert drawn.digest == simulate(seed=5, events=500).digest
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(5))
 def test_an_honest_machine_survives_whatever_the_seed(seed):
     result = simulate(Adder, seed=seed, nodes=5, events=1_500, workload=WORKLOAD)

@@ -86,6 +86,7 @@ def test_a_run_with_faults_compares_digests():
     simulate(DigestedDatabase, seed=2, events=500, workload=workload).raise_if_violated()
 
 
+@pytest.mark.extended
 def test_check_machine_compares_digests():
     def check(cls):  # a factory without a name, so that no subprocesses start
         check_machine(lambda: cls(), COMMANDS, seeds=(), examples=5)  # noqa: PLW0108

@@ -102,6 +102,7 @@ def test_a_file_that_cannot_be_read_is_an_error_in_one_line(history, capsys, con
     assert 1 == error.count("\n")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("level,model", [("node", "register"), ("server", "kv")])
 def test_a_run_writes_a_history_that_can_be_judged(history, capsys, level, model):
     short = ["--seed", "2", "--nodes", "3", "--events", "600"]

@@ -60,6 +60,7 @@ def test_crash_points_can_be_turned_off():
     world.test(hosts=1, seeds=5, crash_points=False)(in_a_storm(save_in_place, ["kill"]))()
 
 
+@pytest.mark.extended
 def test_an_atomic_replacement_survives_and_its_crash_points_are_counted():
     worlds = [HostWorld(1, seed=seed) for seed in range(4)]
 

@@ -60,6 +60,7 @@ def test_many_operations_without_an_answer_get_a_verdict():
     assert [] == check(CounterModel, *outage, (0, 0), (0, 1 << 7))
 
 
+@pytest.mark.extended
 def test_a_history_without_any_answer_causes_a_notice():
     assert "nothing to check" in check(Counter, (1, TimeoutError))[0]
 

@@ -97,6 +97,7 @@ def test_every_event_has_a_form_and_words(kind, data):
     assert describe_event(event, str)
 
 
+@pytest.mark.extended
 @given(st.data())
 @settings(max_examples=5)
 @pytest.mark.parametrize("kind", get_args(Message))

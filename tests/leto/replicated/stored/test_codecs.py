@@ -95,6 +95,7 @@ def test_an_old_value_can_be_read_changed_moved_and_returned(name, rule):
     assert [{1: expected}] * 3 == copies(log, scope)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", CLASSES)
 def test_an_old_value_can_be_stored_again_but_excuses_no_other_invalid_one(name):
     log, scope = stored(CLASSES[name].replace("NOTES", "str"), "Item(number=7, notes='')")
@@ -126,6 +127,7 @@ class Pair(NamedTuple):
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("rule", ["reject", "rewrite"])
 @pytest.mark.parametrize(
     "annotation, value",
@@ -254,6 +256,7 @@ def test_a_scan_calls_no_validator():
     assert [] == judged
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", [name for name in CLASSES if name != "attrs validator"])
 def test_a_new_value_that_its_constructor_would_change_again_is_refused(name):
     with pytest.raises(NotPlain, match="would arrive as"):

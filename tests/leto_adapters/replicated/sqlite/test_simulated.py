@@ -312,6 +312,7 @@ def test_a_damaged_node_sets_its_database_aside_and_fetches_a_new_one(damage):
     HostWorld(check_raft=damage != "old copy", time_limit_s=40).run(test)
 
 
+@pytest.mark.extended
 def test_the_database_of_another_cluster_is_rejected():
     async def start_alone():
         with contextlib.suppress(TimeoutError):

@@ -130,6 +130,7 @@ def test_a_torn_tail_is_no_reason_for_a_replacement(world, machines):
     assert victim.node.status.repair_state.count == 0
 
 
+@pytest.mark.extended
 def test_a_crash_after_any_disk_operation_does_not_stop_the_replacement(world, machines):
     victim = machines[2]
     for step_count in range(1, 100):

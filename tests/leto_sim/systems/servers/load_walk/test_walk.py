@@ -26,6 +26,7 @@ def start_walk():
         yield start
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(4))
 def test_slow_writes_overload_the_leader_whichever_database_the_workload_uses(start_walk, seed):
     walk = start_walk(seed)

@@ -74,6 +74,7 @@ def test_the_members_report_a_stray_cluster():
         walk.system.run_for(SECOND)
 
 
+@pytest.mark.extended
 def test_a_removed_node_joins_its_own_shard_again():
     walk = started_walk("shard-walk", splits_first=1, splitting_nodes=3)
     cluster = walk._cluster
@@ -123,6 +124,7 @@ def test_a_lost_job_is_excused_only_by_a_fault_that_has_hit_a_pop():
     assert not clients._queue.unexplained_losses(clients._logs)
 
 
+@pytest.mark.extended
 @pytest.mark.plain
 @pytest.mark.parametrize("command", ["SUBSCRIBE news", "CLIENT TRACKING ON", "BLPOP none 0"])
 def test_a_node_that_is_cut_off_must_not_keep_a_waiting_client(monkeypatch, command):
