@@ -25,15 +25,15 @@ from typing import Final
 
 COMMANDS: Final[Mapping[str, str]] = {
     "status": "Show the members of a cluster and their problems.",
-    "recover": "Find and follow the way back from a disaster that loses least.",
+    "recover": "Plan and carry out the recovery that loses the least data.",
     "backup": "Write all data of a running cluster to a file.",
     "restore": "Create the first node of a new cluster from a backup, or by point-in-time recovery.",
     "repair": "Create the first node of a new cluster from the damaged directories of all voters.",
-    "readmit": "Let a stopped node vote again that a forced recovery has excluded.",
+    "readmit": "Let a node that a forced recovery has excluded vote again.",
     "split": "Turn some members into a new shard, which owns half of the data.",
     "move": "Replace a member of a shard with a new node.",
     "remove": "Remove a node from the cluster.",
-    "upgrade": "Enable the features of a new release in all shards; this rules out a rollback.",
+    "upgrade": "Enable a new release's features in all shards; this can rule out a rollback.",
     "send": "Send one command to the cluster, and print the reply.",
     "import": "Copy all keys of a Redis server, or of its files, into a running cluster.",
     "export": "Write all keys of a running cluster to a dump.rdb, or a database to a SQLite file.",

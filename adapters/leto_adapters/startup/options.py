@@ -40,12 +40,13 @@ ParsedT = TypeVar("ParsedT")
 
 @attrs.frozen
 class Flag:
-    """A flag's name, help text and default value."""
+    """A flag's name, help text and default value, and the word for its value in `leto -h`."""
 
     name: str
     description: str
     default: str = ""
     is_secret: bool = False  # the value is never printed
+    metavar: str = "VALUE"
 
     @property
     def variable(self) -> str:
@@ -55,49 +56,89 @@ class Flag:
 
 FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
     "The node and its cluster": (
-        Flag("id", "node id"),
-        Flag("join", "join to already exist cluster"),
-        Flag("listen", "server listen address", ":5379"),
-        Flag("raftbind", "raft bus transport bind address", ":15379"),
-        Flag("raftdir", "raft data directory", "./"),
-        Flag("advertise", "address at which other nodes reach this node"),
-        Flag("announce", "address at which clients reach this node, if it differs from -advertise"),
-        Flag("unixsocket", "path of a Unix socket on which clients can also connect, without TLS"),
-        Flag("unixsocketperm", "permissions of the Unix socket, in octal", "700"),
-        Flag("http", "address of a web page about the node, and of /metrics for Prometheus"),
+        Flag(
+            "id",
+            "name of this node, which must be unique in its cluster (required)",
+            metavar="NAME",
+        ),
+        Flag(
+            "join",
+            "client addresses of the cluster's nodes, separated by commas. Without them, a node"
+            " that has no data starts a new cluster",
+            metavar="ADDRESS,...",
+        ),
+        Flag("listen", "address at which clients connect", ":5379", metavar="ADDRESS"),
+        Flag("raftbind", "address at which other nodes connect", ":15379", metavar="ADDRESS"),
+        Flag("raftdir", "directory in which the node keeps its data", "./", metavar="DIRECTORY"),
+        Flag(
+            "advertise",
+            "address at which other nodes reach this node, if it differs from -raftbind",
+            metavar="ADDRESS",
+        ),
+        Flag(
+            "announce",
+            "address at which clients reach this node, if it differs from -advertise",
+            metavar="ADDRESS",
+        ),
+        Flag(
+            "unixsocket",
+            "path of a Unix socket on which clients can also connect, without TLS",
+            metavar="PATH",
+        ),
+        Flag("unixsocketperm", "permissions of the Unix socket, in octal", "700", metavar="MODE"),
+        Flag(
+            "http",
+            "address of a web page about the node, and of /metrics for Prometheus",
+            metavar="ADDRESS",
+        ),
         Flag(
             "archive",
             "directory in which the node keeps backups and a copy of its log, for point-in-time"
             " recovery",
+            metavar="DIRECTORY",
         ),
-        Flag("archive-keep", "retention period of the archive, such as 12h or 30d", "7d"),
-        Flag("pass-over", "indexes of log entries to skip, if no node can apply them"),
+        Flag(
+            "archive-keep",
+            "retention period of the archive, such as 12h or 30d",
+            "7d",
+            metavar="DURATION",
+        ),
+        Flag(
+            "pass-over",
+            "indexes of log entries to skip, if no node can apply them",
+            metavar="INDEX,...",
+        ),
     ),
     "Reads and writes": (
         Flag(
             "writes",
             "what a follower does with a write: refuse, moved, readonly or forward",
             "refuse",
+            metavar="MODE",
         ),
         Flag(
             "standalone",
             "yes: appear to clients as one standalone Redis primary; implies -writes forward",
             "no",
+            metavar="yes|no",
         ),
         Flag(
             "numsub-per-node",
             "pattern of the channels for which PUBSUB NUMSUB counts only this node's subscribers",
+            metavar="PATTERN",
         ),
         Flag(
             "reads",
             "how reads are answered: linearizable, lease (see RAFT HELP), or local (may be stale)",
             "linearizable",
+            metavar="MODE",
         ),
         Flag(
             "hand-back",
             "transfer leadership to a node with a higher priority once that node has been up to"
             " date for this long, such as 10s; 0: never",
             "0",
+            metavar="DURATION",
         ),
         Flag(
             "leader-wait",
@@ -105,38 +146,54 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
             " wait, and then closes connections instead of sending errors, so a client may repeat"
             " a write",
             "3s",
+            metavar="DURATION",
         ),
-        Flag("master-name", "master name reported to Sentinel clients", "mymaster"),
+        Flag("master-name", "master name reported to Sentinel clients", "mymaster", metavar="NAME"),
     ),
     "Limits": (
-        Flag("maxclients", "maximum number of connected clients", "10000"),
+        Flag("maxclients", "maximum number of connected clients", "10000", metavar="NUMBER"),
         Flag(
             "maxmemory",
             "refuse writes when keys and values reach this size; auto: a share of the memory; 0: no limit",
             "auto",
+            metavar="SIZE",
         ),
         Flag(
             "maxmemory-clients",
             "limit for the buffers, transactions and subscriptions of all clients, as a size or a"
             " percentage of the memory",
             "25%",
+            metavar="SIZE",
         ),
         Flag(
             "overload-policy",
             "what happens to a request that waits four seconds behind other work: reject or wait",
             "reject",
-        ),
-        Flag("diskreserve", "disk space that writes must leave free, such as 512mb", "64mb"),
-        Flag(
-            "timeout", "close connections that are idle for this long, such as 5min; 0: never", "0"
+            metavar="POLICY",
         ),
         Flag(
-            "repair", "yes: repair damaged data from the other nodes; no: exit with code 4", "yes"
+            "diskreserve",
+            "disk space that writes must leave free, such as 512mb",
+            "64mb",
+            metavar="SIZE",
+        ),
+        Flag(
+            "timeout",
+            "close connections that are idle for this long, such as 5min; 0: never",
+            "0",
+            metavar="DURATION",
+        ),
+        Flag(
+            "repair",
+            "yes: repair damaged data from the other nodes; no: exit with code 4",
+            "yes",
+            metavar="yes|no",
         ),
         Flag(
             "watchdog",
             "exit if the event loop is blocked for this long; 0: never",
             "2min",
+            metavar="DURATION",
         ),
     ),
     "Security": (
@@ -144,41 +201,65 @@ FLAG_GROUPS: Final[Mapping[str, Sequence[Flag]]] = {
             "requirepass",
             "password of a new cluster; file:/path reads it from a file, so that ps does not show it",
             is_secret=True,
+            metavar="PASSWORD",
         ),
-        Flag("protected-mode", "yes: refuse remote clients while no password is set", "no"),
+        Flag(
+            "protected-mode",
+            "yes: refuse remote clients while no password is set",
+            "no",
+            metavar="yes|no",
+        ),
         Flag(
             "secret",
             "shared secret with which the nodes authenticate each other; file:/path reads it from"
             " a file",
             is_secret=True,
+            metavar="SECRET",
         ),
         Flag(
             "secret-optional",
             "yes: also accept nodes without the secret; use this while you add -secret to one"
             " node after another",
             "no",
+            metavar="yes|no",
         ),
-        Flag("tls-cert", "certificate of this node; with -tls-key and -tls-ca, both ports use TLS"),
-        Flag("tls-key", "private key of this node"),
-        Flag("tls-ca", "certificate of the CA that signs all certificates (PEM)"),
-        Flag("tls-auth-clients", "whether clients need a certificate: yes, no or optional", "no"),
+        Flag(
+            "tls-cert",
+            "certificate of this node; with -tls-key and -tls-ca, both ports use TLS",
+            metavar="FILE",
+        ),
+        Flag("tls-key", "private key of this node", metavar="FILE"),
+        Flag("tls-ca", "certificate of the CA that signs all certificates (PEM)", metavar="FILE"),
+        Flag(
+            "tls-auth-clients",
+            "whether clients need a certificate: yes, no or optional",
+            "no",
+            metavar="MODE",
+        ),
         Flag(
             "tls-optional",
             "yes: also accept connections without TLS; use this while you turn on TLS for one"
             " node after another",
             "no",
+            metavar="yes|no",
         ),
     ),
     "Settings, logs and help": (
-        Flag("config", "file with settings (TOML); flags and LETO_* variables override it"),
-        Flag("log-format", "format of log lines: text or json", "text"),
-        Flag("log-level", "minimum log level: debug, info, warning or error", "info"),
+        Flag(
+            "config",
+            "file with settings (TOML); flags and LETO_* variables override it",
+            metavar="FILE",
+        ),
+        Flag("log-format", "format of log lines: text or json", "text", metavar="FORMAT"),
+        Flag(
+            "log-level", "minimum log level: debug, info, warning or error", "info", metavar="LEVEL"
+        ),
     ),
 }
 """The flags by heading, in the order of `leto -h`.
 
-`-id`, `-join`, `-listen`, `-raftbind` and `-raftdir` keep the order and the help texts that they
-have in the original Go program.
+`-id`, `-join`, `-listen`, `-raftbind` and `-raftdir` keep the order and the defaults that they have
+in the original Go program.
 """
 
 FLAGS: Final = tuple(sorted(chain(*FLAG_GROUPS.values()), key=attrgetter("name")))
@@ -337,7 +418,8 @@ def format_flags() -> str:
         lines += ["", f"{heading}:"]
         for flag in flags:
             default = f' (default "{flag.default}")' if flag.default else ""
-            lines += [f"  -{flag.name} string", *_wrap_description(flag.description + default)]
+            lines += [f"  -{flag.name} {flag.metavar}"]
+            lines += _wrap_description(flag.description + default)
     for switch, description in SWITCHES.items():  # they belong under the last heading
         lines += [f"  -{switch}", *_wrap_description(description)]
     return "\n".join(lines[1:])
