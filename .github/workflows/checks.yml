@@ -1,8 +1,10 @@
-# Runs all checks that a change must pass.
-name: pull requests
+# Runs all checks that a change must pass, on each pull request and on each push to main.
+name: checks
 
 on:
   pull_request:
+  push:
+    branches: [main]
 
 permissions:
   contents: read
