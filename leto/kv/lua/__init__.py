@@ -9,6 +9,7 @@ Modules, in reading order:
 - `sandbox`: compiles scripts, and creates or reuses the interpreter that runs them.
 - `interpreter`: runs a script within limits on memory, steps and time.
 - `compiler`: compiles source code within limits, and caches the bytecode.
+- `bytecode`: finds the functions that Lua 5.1 cannot call safely.
 - `limits`: the limits on steps, time and memory.
 - `engines`: Lua 5.1 and LuaJIT, and the modes in which scripts run.
 - `legacy`: the engine for scripts in old logs.

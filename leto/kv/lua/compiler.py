@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from leto.kv.lua import lupa_loader
+from leto.kv.lua.bytecode import has_unsafe_vararg_function
 from leto.kv.lua.limits import MEMORY_BYTES_MAX, TIME_MAX_US, Clock
 from leto.kv.lua.lupa_loader import new_lua_runtime
 
@@ -40,6 +41,7 @@ class CompiledScript:
     name: bytes  # the chunk name, which error messages show
     code: bytes
     digest: bytes  # the `sha1_hex` of the source, which EVAL would otherwise compute for each call
+    needs_luajit: bool  # see `bytecode`
 
     @property
     def size_bytes(self) -> int:
@@ -77,6 +79,11 @@ class _SlownessDetector:
 def sha1_hex(source: bytes) -> bytes:
     """Return the SHA-1 digest of a text in hexadecimal, which names a script for EVALSHA."""
     return sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+def needs_luajit(source: bytes, code: bytes) -> bool:
+    """Return whether Lua 5.1 must not run `code`, which it has compiled from `source`."""
+    return b"..." in source and has_unsafe_vararg_function(code)
 
 
 @cache

@@ -210,7 +210,8 @@ def _table_to_reply(lua: LuaContext, table: Value, depth: int) -> Reply:
         return Simple(to_text(status))
     if isinstance(double, int | float):
         return Double(float(double))
-    if b"big_number" in fields:
+    # `str` of any other value would show its address, or call its `__tostring` without a limit.
+    if isinstance(fields.get(b"big_number"), bytes | int | float):
         return BigNumber(to_text(fields[b"big_number"]))
     if lua.is_table(fields.get(b"verbatim_string")):
         verbatim_fields = dict(lua.items(fields[b"verbatim_string"]))

@@ -578,6 +578,7 @@ end
 -- Scripts load only the source text of Lua 5.1, because neither Lua verifies bytecode. LuaJIT's own
 -- `loadstring` also takes a reader function, and literals such as 1LL that create FFI objects.
 -- A long text is first compiled under a time limit, because `loadstring` cannot be interrupted.
+-- A text with three dots is checked too: see `bytecode.py`.
 if add_guards then
   local load_text, check_syntax = globals.loadstring, wrap_callback(python.check_syntax)
 
@@ -586,7 +587,7 @@ if add_guards then
     if type(text) ~= 'string' then
       error("bad argument #1 to 'loadstring' (string expected, got " .. type(text) .. ')', 2)
     end
-    local needs_check = is_jit or #text > python.compile_piece_bytes
+    local needs_check = is_jit or #text > python.compile_piece_bytes or text:find('...', 1, true)
     if needs_check and text:byte() ~= 27 then  -- `load_text` rejects bytecode
       local message = check_syntax(text, name == nil and text or tostring(name))
       if message then return nil, message end
@@ -664,6 +665,36 @@ if add_guards then
   function run_function(...)
     loading_redis.register_function = register_validated
     return run_stored_function(...)
+  end
+end
+
+-- An error value is examined after the worker has ended, where no steps are counted. So a table's
+-- `__index` runs in a coroutine of its own, and never sees the key `LIBRARY_ERROR`, in which it
+-- could leave values for the next script.
+if add_guards then
+  local rawget, to_string_without_address = rawget, globals.tostring
+
+  function unwrap_error(err)
+    return type(err) == 'table' and rawget(err, LIBRARY_ERROR) or err
+  end
+
+  local function read_text(err) return err.err end
+
+  local function read_inherited_text(err)
+    local thread = create(read_text)
+    sethook(thread, step_hook, '', hook_interval)
+    local ok, text = resume(thread, err)
+    if not clean_up() then python.mark_tainted() end
+    return ok and status(thread) == 'dead' and text
+  end
+
+  function describe_error(err)
+    local line = rawequal(err, saved_error) and saved_line or current_line(worker)
+    if type(err) ~= 'table' then return 'ERR ' .. to_string_without_address(err), line end
+    local library_text = rawget(err, LIBRARY_ERROR)
+    if library_text then return 'ERR ' .. chunk_name .. ':' .. line .. ': ' .. library_text, line end
+    local text = rawget(err, 'err') or not is_aborted and read_inherited_text(err)
+    return type(text) == 'string' and text or 'ERR unknown error', line
   end
 end
 

@@ -18,6 +18,7 @@ from leto.kv.lua.compiler import (
     CompiledScript,
     CompileError,
     compile_to_bytecode,
+    needs_luajit,
     sha1_hex,
 )
 from leto.kv.lua.conversion import to_text
@@ -25,11 +26,13 @@ from leto.kv.lua.engines import LUA51, LUAJIT, Engine
 from leto.kv.lua.interpreter import Interpreter, Invocation, ScriptHost, ScriptResult
 from leto.kv.lua.limits import (
     MEMORY_BYTES_MAX,
+    RETRY_IN_LUAJIT,
     SLOW_STEPS_PER_US,
     STEPS_PER_TURN,
     TIME_MAX_US,
     TOO_MANY_COLLISIONS,
     TOO_MUCH_TIME,
+    UNSAFE_VARARG_FUNCTION,
     Clock,
     LimitExceeded,
     MemoryAllowance,
@@ -145,8 +148,9 @@ class Sandbox:
         The nodes must agree even on whether a legacy script exceeds a limit, so each of those gets
         a new interpreter without a clock.
 
-        An engine that is not `is_guarded` is the one for legacy scripts. LuaJIT is used only to
-        retry a script that caused too many string hash collisions in Lua 5.1.
+        An engine that is not `is_guarded` is the one for legacy scripts. LuaJIT replaces Lua 5.1
+        for a script that needs it. If that shows only while the script runs, the result is
+        `RETRY_IN_LUAJIT`.
 
         Args:
             invocation: What to run, and with which arguments.
@@ -169,10 +173,10 @@ class Sandbox:
         if self._now_us() > TIME_MAX_US:
             self._steps += STEPS_PER_TURN  # the next script gets a new turn
             return TOO_MUCH_TIME
-        if engine is LUAJIT:
-            code = self._compile_for_luajit(compiled)
+        if engine is LUAJIT or compiled.needs_luajit:
+            code = _compile_for_luajit(compiled, self._allowance.lua_bytes, self._clock)
             if code is None:
-                return TOO_MANY_COLLISIONS
+                return UNSAFE_VARARG_FUNCTION if compiled.needs_luajit else TOO_MANY_COLLISIONS
             interpreter = self._new_interpreter(LUAJIT)
         else:
             code, interpreter = (
@@ -183,9 +187,10 @@ class Sandbox:
         interpreter.limit_memory(self._allowance)
         reply = interpreter.run(code, invocation, host)
         if isinstance(reply, Incremental):
-            return Incremental(self._finish_in_steps(_PausedScript(interpreter), reply.steps))
+            paused = _PausedScript(interpreter)
+            return Incremental(self._finish_in_steps(paused, compiled, reply.steps))
         self._reuse_or_close(interpreter)
-        return reply
+        return self._ask_for_retry(compiled, reply) if isinstance(reply, LimitExceeded) else reply
 
     def add_steps(self, steps: int) -> None:
         """Count work towards the end of the turn."""
@@ -211,12 +216,17 @@ class Sandbox:
         compiled = self.compile(source, LIBRARY_CHUNK_NAME, is_limited=is_limited)
         if isinstance(compiled, ErrorReply):
             return compiled
-        if is_limited:
-            interpreter = self._new_interpreter(LUA51)
-            interpreter.limit_memory(self._allowance)
-        else:
-            interpreter = Interpreter()
-        return self._register_and_close(interpreter, compiled)
+        if not is_limited:
+            return self._register_and_close(Interpreter(), compiled.code)
+        engine, code = LUA51, compiled.code
+        if compiled.needs_luajit:
+            jit_code = _compile_for_luajit(compiled, self._allowance.lua_bytes, self._clock)
+            if jit_code is None:
+                return _registration_error(f"the library needs {UNSAFE_VARARG_FUNCTION.reason}")
+            engine, code = LUAJIT, jit_code
+        interpreter = self._new_interpreter(engine)
+        interpreter.limit_memory(self._allowance)
+        return self._register_and_close(interpreter, code)
 
     def functions_by_library(self, sources: Mapping[bytes, bytes]) -> Mapping[bytes, Functions]:
         """Return the functions of all stored libraries, whose sources are given by name.
@@ -236,13 +246,16 @@ class Sandbox:
                 continue
             compiled = self.compile(strip_shebang(source), LIBRARY_CHUNK_NAME, is_limited=False)
             assert not isinstance(compiled, ErrorReply), "only valid libraries are stored"
+            if compiled.needs_luajit:
+                libraries[library_name] = source, self._register_stored_in_luajit(compiled)
+                continue
             interpreter = interpreter or Interpreter()
-            functions = _register(interpreter, compiled)
+            functions = _register(interpreter, compiled.code)
             if interpreter.is_tainted or isinstance(functions, ErrorReply):
                 interpreter.close()
                 interpreter = None
             if isinstance(functions, ErrorReply):  # earlier libraries have left too little memory
-                functions = self._register_and_close(Interpreter(), compiled)
+                functions = self._register_and_close(Interpreter(), compiled.code)
             assert not isinstance(functions, ErrorReply), "only valid libraries are stored"
             libraries[library_name] = source, functions
         if interpreter is not None:
@@ -265,33 +278,44 @@ class Sandbox:
         self._steps += _NEW_INTERPRETER_STEPS
         return Interpreter(engine, self._clock)
 
-    def _compile_for_luajit(self, compiled: CompiledScript) -> bytes | None:
-        """Return LuaJIT's bytecode for a script, or None if LuaJIT is missing or rejects it."""
-        if not lupa_loader.has_jit():
-            return None
-        code = compile_to_bytecode(
-            compiled.source, compiled.name, LUAJIT.module, self._allowance.lua_bytes, self._clock
-        )
-        return None if isinstance(code, CompileError) else code  # such as for an unknown escape
+    def _ask_for_retry(self, compiled: CompiledScript, limit: LimitExceeded) -> LimitExceeded:
+        """Return `RETRY_IN_LUAJIT` if LuaJIT can run the script without this limit."""
+        if limit is not TOO_MANY_COLLISIONS and limit is not UNSAFE_VARARG_FUNCTION:
+            return limit
+        code = _compile_for_luajit(compiled, self._allowance.lua_bytes, self._clock)
+        return limit if code is None else RETRY_IN_LUAJIT
 
-    def _register_and_close(
-        self, interpreter: Interpreter, compiled: CompiledScript
-    ) -> Functions | ErrorReply:
+    def _register_stored_in_luajit(self, compiled: CompiledScript) -> Functions:
+        """Return the functions of a stored library that needs LuaJIT.
+
+        An earlier release may have stored a library that LuaJIT cannot load. Lua 5.1 then repeats
+        the registration that it has already done there, which takes no input. Calls are refused.
+        """
+        code = _compile_for_luajit(compiled, MEMORY_BYTES_MAX, None)
+        functions = None if code is None else self._register_and_close(Interpreter(LUAJIT), code)
+        if functions is None or isinstance(functions, ErrorReply):
+            functions = self._register_and_close(Interpreter(), compiled.code)
+        assert not isinstance(functions, ErrorReply), "only valid libraries are stored"
+        return functions
+
+    def _register_and_close(self, interpreter: Interpreter, code: bytes) -> Functions | ErrorReply:
         """Run a library in an interpreter of its own, and count the work."""
         started_us = self._now_us()
-        functions = _register(interpreter, compiled)
+        functions = _register(interpreter, code)
         self._steps += interpreter.steps + (self._now_us() - started_us) * SLOW_STEPS_PER_US
         interpreter.close()
         return functions
 
     def _finish_in_steps(
-        self, script: _PausedScript, steps: Steps[ScriptResult]
+        self, script: _PausedScript, compiled: CompiledScript, steps: Steps[ScriptResult]
     ) -> Steps[ScriptResult]:
         """Run a paused script to its end, and then release its interpreter."""
         result = yield from steps
         script.has_ended = True
         self._reuse_or_close(script.interpreter)
-        return result
+        return (
+            self._ask_for_retry(compiled, result) if isinstance(result, LimitExceeded) else result
+        )
 
     def _reuse_or_close(self, interpreter: Interpreter) -> None:
         """Keep the interpreter for the next script if it is reusable and needed; else close it.
@@ -344,7 +368,19 @@ def _compile(
     code = compile_to_bytecode(source, chunk_name, LUA51.module, memory_bytes_max, clock)
     if isinstance(code, CompileError):
         return ErrorReply(f"ERR {_COMPILE_ERRORS[chunk_name]}: {to_text(code.message)}")
-    return CompiledScript(source, chunk_name, code, sha1_hex(source))
+    return CompiledScript(source, chunk_name, code, sha1_hex(source), needs_luajit(source, code))
+
+
+def _compile_for_luajit(
+    compiled: CompiledScript, memory_bytes_max: int, clock: Clock | None
+) -> bytes | None:
+    """Return LuaJIT's bytecode for a script, or None if LuaJIT is missing or rejects it."""
+    if not lupa_loader.has_jit():
+        return None
+    code = compile_to_bytecode(
+        compiled.source, compiled.name, LUAJIT.module, memory_bytes_max, clock
+    )
+    return None if isinstance(code, CompileError) else code  # such as for an unknown escape
 
 
 def register_functions(source: bytes) -> Functions | ErrorReply:
@@ -352,9 +388,9 @@ def register_functions(source: bytes) -> Functions | ErrorReply:
     return Sandbox().load_library(source, is_limited=False)
 
 
-def _register(interpreter: Interpreter, compiled: CompiledScript) -> Functions | ErrorReply:
+def _register(interpreter: Interpreter, code: bytes) -> Functions | ErrorReply:
     """Run a library's top-level code, and return the functions that it registers, or the error."""
-    match run_to_end(interpreter.run_library(compiled.code)):
+    match run_to_end(interpreter.run_library(code)):
         case LimitExceeded(reason=reason):
             return _registration_error(f"FUNCTION LOAD timeout: the library needs {reason}")
         case ErrorReply(message=message):

@@ -1,0 +1,87 @@
+"""A search of Lua 5.1's bytecode for the functions that Lua 5.1 cannot call safely.
+
+When Lua 5.1 calls a function with `...`, it copies the named parameters to the top of its stack,
+and does not make sure that they fit (CVE-2014-5461). The stack always has room for three. lupa's
+Lua lacks the fix, and no guard can wrap a call, so such code must not run in it at all.
+
+Only the compiler knows the parameters for certain, because comments and `self` hide them in the
+source. The format that it writes is that of `ldump.c`, with the machine's own sizes and byte order.
+"""
+
+from struct import Struct
+from typing import Final
+
+_NAMED_PARAMETERS_MAX: Final = 3
+
+_HEADER_BYTES: Final = 12
+_INT: Final = Struct("i")
+_STRING_SIZE: Final = Struct("N")
+# The first and last line, the numbers of upvalues and named parameters, the flags for `...`, and
+# the size of the frame.
+_SIGNATURE: Final = Struct("iiBBBB")
+_INSTRUCTION_BYTES: Final = 4
+_STRING_TAG: Final = 4
+_CONSTANT_BYTES: Final = {0: 0, 1: 1, 3: 8}  # by the tags of nil, booleans and numbers
+
+
+def has_unsafe_vararg_function(code: bytes) -> bool:
+    """Return whether a function in the bytecode has `...` and more than three named parameters."""
+    reader = _Reader(code)
+    unread_counts = [1]  # for each level of nesting, the functions that are still to be read
+    while True:
+        if unread_counts[-1] > 0:
+            unread_counts[-1] -= 1
+            if reader.read_is_unsafe():
+                return True
+            reader.skip_body()
+            unread_counts.append(reader.read_count())  # the functions inside this one
+            continue
+        unread_counts.pop()
+        if not unread_counts:
+            assert reader.offset == len(code), "the bytecode has the format of Lua 5.1"
+            return False
+        reader.skip_debug_information()
+
+
+class _Reader:
+    """A position in bytecode. Its methods read the parts of a function, in their order."""
+
+    def __init__(self, code: bytes) -> None:
+        self._code = code
+        self.offset = _HEADER_BYTES
+
+    def read_is_unsafe(self) -> bool:
+        self._skip_string()  # the name of the chunk
+        _, _, _, parameter_count, vararg_flags, _ = _SIGNATURE.unpack_from(self._code, self.offset)
+        self.offset += _SIGNATURE.size
+        return bool(vararg_flags and parameter_count > _NAMED_PARAMETERS_MAX)
+
+    def skip_body(self) -> None:
+        self._skip_array(_INSTRUCTION_BYTES)
+        for _ in range(self.read_count()):
+            tag = self._code[self.offset]
+            self.offset += 1
+            if tag == _STRING_TAG:
+                self._skip_string()
+            else:
+                self.offset += _CONSTANT_BYTES[tag]
+
+    def read_count(self) -> int:
+        count: int = _INT.unpack_from(self._code, self.offset)[0]
+        self.offset += _INT.size
+        return count
+
+    def skip_debug_information(self) -> None:
+        self._skip_array(_INT.size)  # the line of each instruction
+        for _ in range(self.read_count()):  # local variables, with their first and last instruction
+            self._skip_string()
+            self.offset += 2 * _INT.size
+        for _ in range(self.read_count()):  # upvalues
+            self._skip_string()
+
+    def _skip_array(self, element_bytes: int) -> None:
+        count = self.read_count()
+        self.offset += count * element_bytes
+
+    def _skip_string(self) -> None:
+        self.offset += _STRING_SIZE.size + _STRING_SIZE.unpack_from(self._code, self.offset)[0]

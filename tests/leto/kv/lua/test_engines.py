@@ -1,0 +1,189 @@
+"""Lua 5.1 never runs a function with `...` and more than three named parameters.
+
+No test here calls such a function in a way that would show Lua 5.1's flaw.
+"""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from leto.control_commands import LEVEL, control_command
+from leto.kv import KeyValueMachine
+from leto.kv.lua import compile_script, lupa_loader
+from leto.levels import COMMAND_LEVEL
+from leto.resp import ErrorReply
+from leto.steps import run_steps, run_to_end
+
+needs_jit = pytest.mark.skipif(
+    not lupa_loader.has_jit(), reason="lupa has no LuaJIT for this machine"
+)
+
+ENGINE = "(table.setn and 'Lua 5.1' or 'LuaJIT')"  # LuaJIT has dropped that function
+THREE, FOUR = "function(a, b, c, ...) end", "function(a, b, c, d, ...) end"
+REFUSED = ErrorReply(
+    "ERR the script needs LuaJIT for a function with '...' and more than three named parameters,"
+    " which cannot run it here, and has changed nothing"
+)
+READER = "function() local piece = text text = nil return piece end"
+LOADERS = ["assert(loadstring(ARGV[1]))", f"local text = ARGV[1] assert(load({READER}))"]
+
+
+@pytest.fixture
+def machine():
+    machine = KeyValueMachine()
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1_000)
+    return machine
+
+
+@pytest.fixture
+def without_jit(monkeypatch):
+    monkeypatch.setattr(lupa_loader, "has_jit", lambda: False)
+
+
+def encode(words):
+    return tuple(word.encode() for word in words)
+
+
+def write(machine, *words):
+    (outcome,) = run_steps(machine.prepare(1_000, 2**25).rewrite_requests([encode(words)]))
+    return machine.apply(outcome, 1_000)
+
+
+def read(machine, *words):
+    return run_to_end(machine.begin_read(encode(words), 1_000))
+
+
+def library(definition):
+    """Return a library whose function's name says in which engine it was registered."""
+    return f"""#!lua name=library
+        local unused = {definition}
+        local name = ('%s'):format('x\\0') == 'x' and 'in_lua' or 'in_luajit'
+        redis.register_function(name, function() return {ENGINE} end)"""
+
+
+@needs_jit
+@pytest.mark.parametrize(
+    "definition, engine",
+    [
+        (THREE, b"Lua 5.1"),
+        ("function(a, b, c, d, e) end, ...", b"Lua 5.1"),
+        (f"'{FOUR}'", b"Lua 5.1"),
+        (FOUR, b"LuaJIT"),
+        ("function(a, --[[ ) ]] b,\nc, d, ...) end", b"LuaJIT"),
+        ("{} function unused:method(a, b, c, ...) end", b"LuaJIT"),  # `self` is the fourth
+        (f"function() return function() return {THREE}, {FOUR} end end", b"LuaJIT"),
+    ],
+)
+def test_the_functions_of_a_script_select_its_engine(machine, definition, engine):
+    script = f"local unused = {definition} return {ENGINE}"
+
+    assert engine == write(machine, "EVAL", script, "0")
+    assert engine == read(machine, "EVAL_RO", script, "0")
+
+
+@st.composite
+def functions(draw, depth=0):
+    """Draw the source of a function, and whether it or one inside it needs LuaJIT."""
+    count, has_dots = draw(st.integers(0, 5)), draw(st.booleans())
+    parameters = [f"p{index}" for index in range(count)] + ["..."] * has_dots
+    inner = draw(st.lists(functions(depth + 1), max_size=2)) if depth < 3 else []
+    constants = draw(
+        st.lists(st.sampled_from(["1.5", "''", r"'a\0'", "outer == true", "{[1]=nil}"]))
+    )
+    values = ", ".join(constants + [source for source, _ in inner])
+    source = f"function({', '.join(parameters)}) local outer = outer return {values} end"
+    return source, (has_dots and count > 3) or any(needs for _, needs in inner)
+
+
+@pytest.mark.extended
+@given(functions())
+def test_such_a_function_is_found_at_any_place(function):
+    source, needs_luajit = function
+
+    compiled = compile_script(f"local outer = ... return {source}".encode())
+
+    assert needs_luajit == compiled.needs_luajit
+
+
+@pytest.mark.parametrize("name", ["prelude.lua", "guards.lua", "patterns.lua", "compile.lua"])
+def test_the_sandbox_itself_has_no_such_function(name):
+    assert not compile_script(lupa_loader.read_lua_file(name)).needs_luajit
+
+
+@needs_jit
+@pytest.mark.parametrize("loader", LOADERS, ids=["loadstring", "load"])
+@pytest.mark.parametrize("definition, engine", [(THREE, b"Lua 5.1"), (FOUR, b"LuaJIT")])
+def test_a_script_that_loads_one_starts_again_and_writes_once(machine, loader, definition, engine):
+    script = f"redis.call('INCR', 'runs') pcall(function() {loader} end) return {ENGINE}"
+
+    assert engine == write(machine, "EVAL", script, "0", f"return {definition}")
+    assert b"1" == read(machine, "GET", "runs")
+
+
+@needs_jit
+@pytest.mark.parametrize("calls", [0, pytest.param(60_000, marks=pytest.mark.extended)])
+def test_a_read_starts_again_in_its_first_database_even_after_a_pause(machine, calls):
+    write(machine, "SET", "key", "first")
+    script = f"""
+        local value = redis.call('GET', 'key')
+        redis.call('SELECT', 1)
+        for _ = 1, {calls} do redis.call('GET', 'key') end
+        {LOADERS[0]}
+        return {{value, {ENGINE}}}"""
+
+    assert (b"first", b"LuaJIT") == read(machine, "EVAL_RO", script, "0", f"return {FOUR}")
+
+
+def test_a_text_with_three_dots_has_the_usual_syntax_error(machine):
+    script = "return select(2, loadstring(ARGV[1], '=name'))"
+
+    errors = [read(machine, "EVAL_RO", script, "0", text) for text in ("return )", "return ) ...")]
+
+    assert [b"name:1: unexpected symbol near ')'"] * 2 == errors
+
+
+@needs_jit
+def test_a_library_is_loaded_and_called_in_luajit(machine):
+    write(machine, "FUNCTION", "LOAD", library(FOUR))
+
+    assert b"LuaJIT" == write(machine, "FCALL", "in_luajit", "0")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("EVAL", f"redis.call('SET', 'key', 1) return {FOUR}", "0"),
+        ("EVAL", f"redis.call('SET', 'key', 1) {LOADERS[0]}", "0", f"return {FOUR}"),
+    ],
+    ids=["own", "loaded"],
+)
+@pytest.mark.plain
+def test_without_luajit_the_script_is_refused(machine, without_jit, words):
+    assert REFUSED == write(machine, *words)
+    assert read(machine, "GET", "key") is None
+
+
+def test_a_script_that_luajit_cannot_compile_is_refused(machine):
+    assert REFUSED == read(machine, "EVAL_RO", rf"return '\q', {FOUR}", "0")
+
+
+@pytest.mark.plain
+def test_without_luajit_a_new_library_is_refused(machine, without_jit):
+    assert "needs LuaJIT" in write(machine, "FUNCTION", "LOAD", library(FOUR)).message
+
+
+def test_a_stored_library_that_luajit_cannot_run_is_still_listed():
+    machine = KeyValueMachine()
+    machine.apply(encode(["FUNCTION", "LOAD", library(rf"'\q', {FOUR}")]), 1_000)
+    machine.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1_000)
+
+    assert "in_lua'" in str(read(machine, "FUNCTION", "LIST"))
+    assert REFUSED == write(machine, "FCALL", "in_lua", "0")
+
+
+def test_a_script_in_an_old_log_keeps_its_engine():
+    script = f"local unused = {FOUR} {LOADERS[0]} return {ENGINE}"
+
+    reply = KeyValueMachine().apply(encode(["EVAL", script, "0", f"return {FOUR}"]), 1_000)
+
+    assert b"Lua 5.1" == reply
