@@ -204,10 +204,7 @@ def test_django_survives_a_dead_host_as_the_readme_says(terminals):
 def test_the_first_tutorial_goes_as_it_is_printed(terminals):
     sessions = []
     for command, shown in blocks(TUTORIAL):
-        if command == "leto -h":
-            help_lines = terminals.run(command).splitlines()
-            assert {"  ..."} == set(shown.splitlines()) - set(help_lines)
-        elif command.startswith("leto"):
+        if command.startswith("leto"):
             port = re.search(r'-listen ":(\d+)"', command)
             terminals.start(command)
             up = port[1] if port else "5379"

@@ -1,4 +1,4 @@
-"""The exercises in the guides for recovery, backups and upgrades, typed into one shell."""
+"""The exercises for backups, recovery and upgrades, each typed into one shell."""
 
 import re
 
@@ -18,11 +18,13 @@ pytestmark = [
 SEPARATOR = "--next-command--"
 
 
-@pytest.mark.parametrize("page", ["back-up-and-restore", "recover", "upgrade"])
-def test_the_exercise_prints_what_the_page_shows(page, tmp_path):
+@pytest.mark.parametrize("heading", ["Back up and restore", "Recover", "Upgrade"])
+def test_the_exercise_prints_what_the_page_shows(heading, tmp_path):
     if not all(map(is_free, (7001, 7002, 7003, 17001, 17002, 17003))):
         pytest.skip("something listens at the ports that the page names")
-    exercise = (DOCS / f"how-to/{page}.md").read_text("utf-8").partition("\n## 4. ")[0]
+    sections = (DOCS / "tutorial/rehearse-operations.md").read_text("utf-8").split("\n## ")
+    text_by_heading = dict(section.split("\n", 1) for section in sections)
+    exercise = text_by_heading["Prepare"] + text_by_heading[heading]
     steps = re.findall(r"(?m)^\$ (.+)\n((?:[^$`].*\n)*)", exercise)
     if "$OLD" in exercise:
         write_program(tmp_path / "old", unpack(PREVIOUS_RELEASE, tmp_path / "previous"))

@@ -1,34 +1,35 @@
-"""The page of guarantees agrees with the simulator's checks, and with their exemptions."""
+"""The pages of guarantees agree with the simulator's checks, and with their exemptions."""
 
 import re
-from pathlib import Path
 
-ROOT = Path(__file__).parents[2]
+from leto_sim.world.exemptions import Exemption
+from tests.support.pages import DOCS
+
+DETAILS = (DOCS / "reference" / "guarantees-in-detail.md").read_text()
+CHECKS = (DOCS / "reference" / "checks.md").read_text()
+
+
+def section(page, heading):
+    return page.partition(f"# {heading}\n")[2].partition("\n## ")[0]
 
 
 def test_every_named_check_exists():
-    page = " ".join((ROOT / "docs" / "explanation" / "guarantees.md").read_text().split())
-    names = re.findall(r"(?<!\*)\*([^*]+)\*(?!\*)", page)
-    source = "".join(path.read_text() for path in (ROOT / "sim").rglob("*.py"))
+    names = re.findall(r"\*(.+?)\*", section(DETAILS, "The checks"))
+    source = "".join(path.read_text() for path in (DOCS.parent / "sim").rglob("*.py"))
 
     assert len(names) > 15
     assert [] == [name for name in names if f'Final = "{name}"' not in source]
 
 
-def plain_words(markdown):
-    return " ".join(re.sub(r"\]\(.*?\)|[\[*]", "", markdown).lower().split())
+def test_every_exemption_has_a_row_that_says_when_it_applies_and_what_happens():
+    tables = section(DETAILS, "Exceptions") + section(CHECKS, "Caused by the simulator")
+    rows = [line.strip("|").split("|") for line in tables.splitlines() if line.startswith("| ")]
 
+    explained = [
+        name
+        for when, what_happens, *_, exemptions in rows
+        if when.strip() and what_happens.strip()
+        for name in re.findall("`(.+?)`", exemptions)
+    ]
 
-def test_every_exemption_that_users_can_notice_quotes_its_exception():
-    sections = {}
-    for section in (ROOT / "docs/explanation/guarantees.md").read_text().split("\n## "):
-        heading, _, text = section.partition("\n")
-        sections[re.sub(r"\W+", "-", heading.lower())] = plain_words(text)
-    table = (ROOT / "docs/reference/checks.md").read_text().partition("## Relaxed checks")[2]
-    rows = re.findall(r"^\| `.*", table.partition("### Caused by the simulator")[0], re.MULTILINE)
-
-    assert rows
-    for row in rows:
-        link = re.search(r"\[([^]]+)\]\(\.\./explanation/guarantees\.md#([\w-]+)\)", row)
-        assert link, f"link to the exception in guarantees.md: {row}"
-        assert plain_words(link[1]) in sections[link[2]], "the link's text must be a quotation"
+    assert sorted(each.title for each in Exemption) == sorted(explained)

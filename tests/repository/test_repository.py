@@ -219,6 +219,5 @@ def test_every_page_of_the_manual_is_in_its_table_of_contents():
     listed = re.findall(r"\]\((.+?)\)", (docs / "README.md").read_text())
 
     pages = {page.relative_to(docs).as_posix() for page in docs.rglob("*.md")}
-    notes = {page for page in pages if page.startswith("notes/")}  # CONTRIBUTING.md links to them
 
-    assert set() == pages - notes - set(listed), "add a line to docs/README.md"
+    assert set() == pages - set(listed), "add a line to docs/README.md"

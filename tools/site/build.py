@@ -29,7 +29,7 @@ def build() -> Path:
     sources = WORK / "docs"
     copy_pages(sources)
     parts = read_navigation()
-    parts["Start"].insert(1, {"Playground": "playground/index.html"})
+    parts["Start"].insert(2, {"Playground": "playground/index.html"})
     parts["API"] += write_api_pages(sources)
     shutil.copytree(build_playground(), sources / "playground")
     shutil.copy(HERE / "site.css", sources)

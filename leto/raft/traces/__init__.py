@@ -2,7 +2,7 @@
 
 A `Node` created with `traced=True` returns them in `Trace` actions. The format is stable: records
 and fields are added, but never removed or renamed. Each record's docstring is also its row in
-`docs/notes/trace-records.md`. Fields that hold node ids have the type `NodeId`, so that a
+`docs/reference/trace-records.md`. Fields that hold node ids have the type `NodeId`, so that a
 formatter can show names instead.
 
 The records are defined by subject in `elections`, `log`, `reads`, `snapshots` and `cluster`.

@@ -41,7 +41,7 @@ def tables():
 
 
 def test_the_page_has_every_record_with_its_fields(request):
-    assert_generated(request, "notes/trace-records.md", tables())
+    assert_generated(request, "reference/trace-records.md", tables())
 
 
 def test_the_page_has_a_table_for_every_kind_of_record():

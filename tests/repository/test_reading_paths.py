@@ -1,0 +1,39 @@
+"""What a user must read before production stays short; CONTRIBUTING says where the rest belongs."""
+
+import re
+
+import pytest
+
+from tests.support.pages import DOCS
+
+GUARANTEES_WORDS_MAX = 1_200
+PATH_WORDS_MAX = 11_000
+ADVICE = "move rare cases to a page of limits; see 'The manual' in CONTRIBUTING.md"
+
+PAGES_BY_PATH = {
+    goal: re.findall(r"\]\((.+?)\)", links)
+    for goal, links in re.findall(r"(?m)^\| \*\*(.+?)\*\* \|(.+)", (DOCS / "README.md").read_text())
+}
+
+
+def count_words(page):
+    """Count as `wc -w` does, with code blocks and the bars of tables."""
+    return len((DOCS / page).read_text("utf-8").split())
+
+
+def test_the_manual_begins_with_four_reading_paths():
+    assert 4 == len(PAGES_BY_PATH)
+    assert all(PAGES_BY_PATH.values())
+
+
+def test_guarantees_is_short():
+    assert count_words("explanation/guarantees.md") <= GUARANTEES_WORDS_MAX, ADVICE
+
+
+@pytest.mark.parametrize("goal", PAGES_BY_PATH)
+def test_a_reading_path_is_short(goal):
+    words = {
+        page: count_words(page) for page in ["../README.md", "install.md", *PAGES_BY_PATH[goal]]
+    }
+
+    assert sum(words.values()) <= PATH_WORDS_MAX, f"{ADVICE}: {words}"
