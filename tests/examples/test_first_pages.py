@@ -148,6 +148,16 @@ def test_the_readme_shows_how_a_simulation_finds_a_race(terminals):
     assert [] == [part for part in shown.split("...\n") if part not in printed], printed
 
 
+def test_the_readme_shows_how_check_class_finds_the_same_race(terminals):
+    save_example(terminals, "test_stock.py")
+    [call] = re.findall(r"`(check_class\(.*?\))`", README)
+    (terminals.folder / "test_class.py").write_text(
+        f"from leto_sim import check_class\nfrom test_stock import Stock\ndef test(): {call}\n"
+    )
+
+    assert "ClassBroken" in terminals.run("! pytest test_class.py")
+
+
 @pytest.mark.smoke
 def test_the_readme_shows_an_embedded_node(terminals):
     save_example(terminals, "visits.py")
@@ -171,8 +181,7 @@ def test_pytest_does_not_compile_an_installed_leto_again(terminals):
 
 @pytest.mark.thorough
 def test_django_survives_a_dead_host_as_the_readme_says(terminals):
-    guide = (ROOT / "docs/how-to/replicate-a-database.md").read_text()
-    [setting] = re.findall(r"```python\n(import os\s+DATABASES.*?)```", guide, re.DOTALL)
+    [setting] = re.findall(r"```python\n(import os\s+DATABASES.*?)```", README, re.DOTALL)
     terminals.run(f"{sys.executable} -m django startproject shop .")
     with (terminals.folder / "shop" / "settings.py").open("a") as settings:
         settings.write(setting)
