@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, assert_never
 from leto.server.admin.shutdown import Shutdown, abandon_unsent_writes, reject_new_requests
 from leto.server.host.host import EXIT_FAILED, Host
 from leto.server.host.links import Links
-from leto.server.host.shared_port import shared_port_acceptor
+from leto.server.host.shared_port import SharedPort
 from leto.server.log.machine_files import as_machine_files
 from leto.server.log.member import FrontendMessage, LocalMember, LogListener
 from leto.server.log.repair.startup import Startup
@@ -211,6 +211,7 @@ class ServerLoop(LogListener):
                 self._host.cluster_secret.set_secrets(event.secrets)
                 self._frontend.access_control.on_secrets_read(event.secrets)
                 self._frontend.status.certificate_expires_at_ms = event.certificate_ends_ms
+                self._frontend.status.certificate_ports = event.certificate_ports
                 self._frontend.status.reload_error = event.error
             case Started(files=files):
                 self._frontend.status.started_at = self._turn.now
@@ -281,27 +282,32 @@ class ServerLoop(LogListener):
     def _on_boot_finished(self, opened: Opened, identity: NodeIdentity) -> None:
         """Start serving with the recovered log.
 
-        This creates the node's Raft member, starts admitting requests, and accepts peers. If peers
-        and clients share one port, the first bytes of each connection show which of them it is.
+        This creates the node's Raft member, starts admitting requests, and accepts peers.
         """
         member = LocalMember(
             self._host, self._log, self._links, opened, identity, self, self._frontend
         )
         self._member = self._frontend.status.member = member
         self._log.admission.on_boot(member.cluster_view)
-        accept_node, accept_client = self._links.accept, self._frontend.clients.accept
-        accept = (
-            shared_port_acceptor(accept_node, accept_client)
-            if self._host.settings.has_one_port
-            else accept_node
-        )
-        self._host.connection_table.listen(Port.PEER, accept)
+        self._accept_peers()
         if (free_bytes := self._host.disk_space.free_bytes) is not None:
             # Only now is the snapshot known. A full node would otherwise take entries for a while.
             self._host.disk_space.update(free_bytes, member.storage.estimate_snapshot_bytes())
         member.on_disk_space_change()
         self._frontend.on_boot(member, opened)
         self._program.on_boot(member, opened.restored.entries)
+
+    def _accept_peers(self) -> None:
+        """Accept peers, and also clients if the two share one port."""
+        host, frontend = self._host, self._frontend
+        if host.settings.has_one_port:
+            has_keys = frontend.status.store is not None
+            port = SharedPort(
+                host, self._links.accept, frontend.clients.accept, has_idle_clients=has_keys
+            )
+            host.connection_table.listen(Port.PEER, port.accept)
+        else:
+            host.connection_table.listen(Port.PEER, self._links.accept)
 
     # --- `LogListener` implementation --------------------------------------------------
 

@@ -232,11 +232,13 @@ class FilesRead:
         secrets: The cluster's secrets. This node authenticates with the first one.
         certificate_ends_ms: The Unix time from which peers will reject this node's certificate.
         error: Why a file could not be reloaded. The other fields then have its previous contents.
+        certificate_ports: The ports that admit only those who present a certificate.
     """
 
     secrets: tuple[str, ...] = attrs.field(repr=False)
     certificate_ends_ms: int | None = None
     error: str | None = None
+    certificate_ports: tuple[Port, ...] = ()
 
 
 @attrs.frozen

@@ -1,7 +1,9 @@
 """What a node tells browsers, monitors and load balancers, with `-http`."""
 
+import contextlib
 import json
 import re
+import socket
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -9,6 +11,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
+from leto_adapters.http.server import CONNECTIONS_MAX
 from leto_adapters.processes import wait_until
 from leto_adapters.version import running_version
 from tests.support.real_nodes import free_ports, start
@@ -45,6 +48,18 @@ def test_a_node_that_serves_is_healthy_and_ready(address):
     assert (200, "ok\n") == get(f"{address}/healthz")
     assert (200, "ok\n") == get(f"{address}/readyz")
     assert 404 == get(f"{address}/passwords")[0]
+
+
+def test_silent_connections_do_not_keep_a_health_check_out(address):
+    port = int(address.rpartition(":")[2])
+    with contextlib.ExitStack() as stack:
+        silent = [
+            stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=30))
+            for _ in range(2 * CONNECTIONS_MAX)
+        ]
+
+        assert (200, "ok\n") == get(f"{address}/healthz")
+        assert b"" == silent[0].recv(1)
 
 
 def test_a_node_says_what_it_runs_wherever_it_is_asked(address):

@@ -1,6 +1,7 @@
 """Damage to the files of the nodes in `tests/leto/server/conftest.py`."""
 
 from leto.resp import Verbatim
+from leto.server.admin.health import find_conditions
 
 
 def flip_bit_in(machine, marker, prefix=""):
@@ -22,6 +23,11 @@ def restart_with_flipped_bit(machine, marker, prefix="wal-"):
 
 def kept_files(machine):
     return sorted(name for name in machine.files if name.startswith("damaged-"))
+
+
+def find_faults(status):
+    """Return a node's health conditions, except for the open ports of the tests' nodes."""
+    return [found for found in find_conditions(status) if found.name != "open_port"]
 
 
 def info_fields(machine, section):

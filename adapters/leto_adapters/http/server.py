@@ -16,10 +16,11 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib.resources import files
-from typing import Final
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -36,7 +37,7 @@ from leto_adapters.http.status_document import (
 
 RESPONSE_TIMEOUT_S: Final = 2  # after this, the node is reported as unresponsive
 REQUEST_TIMEOUT_S: Final = 5  # for an HTTP client to send its request
-REQUESTS_MAX: Final = 32  # concurrent requests
+CONNECTIONS_MAX: Final = 32
 _STOP_POLL_S: Final = 0.1  # `close` blocks the event loop for up to this long
 
 _PACKAGE_FILES: Final = files("leto_adapters.http")
@@ -51,6 +52,9 @@ _JSON: Final = "application/json"
 _CONTENT_SECURITY_POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:"
 )
+
+
+_Request: TypeAlias = socket.socket | tuple[bytes, socket.socket]  # as `socketserver` has it
 
 
 class HttpPort:
@@ -135,7 +139,11 @@ class _Response:
 
 
 class _HttpServer(ThreadingHTTPServer):
-    """A threaded HTTP server on an existing socket, with a limit on concurrent requests."""
+    """A threaded HTTP server on an existing socket, with a limit on connections.
+
+    At the limit, a new connection replaces the oldest one that has not sent its request yet. So
+    silent connections cannot keep a health check out.
+    """
 
     daemon_threads = True
 
@@ -147,19 +155,35 @@ class _HttpServer(ThreadingHTTPServer):
         self.socket.close()
         self.socket = listening_socket
         self.respond = respond
-        self._request_limit = threading.BoundedSemaphore(REQUESTS_MAX)
+        self._lock = threading.Lock()
+        self._silent: list[socket.socket] = []  # oldest first
+        self._served: list[socket.socket] = []
 
-    def process_request_thread(
-        self, request: socket.socket | tuple[bytes, socket.socket], client_address: object
-    ) -> None:
-        """Handle a request, or close its connection if too many requests are in progress."""
-        if not self._request_limit.acquire(blocking=False):
-            self.shutdown_request(request)
-            return
-        try:
-            super().process_request_thread(request, client_address)
-        finally:
-            self._request_limit.release()
+    def verify_request(self, request: _Request, client_address: object) -> bool:  # noqa: ARG002 - the library's signature
+        """Count a new connection, and return False if it must be closed instead."""
+        assert isinstance(request, socket.socket), "the server uses TCP"
+        with self._lock:
+            if len(self._silent) + len(self._served) >= CONNECTIONS_MAX:
+                if not self._silent:
+                    return False
+                with suppress(OSError):
+                    self._silent.pop(0).shutdown(socket.SHUT_RDWR)  # its thread then closes it
+            self._silent.append(request)
+        return True
+
+    def on_request_read(self, connection: socket.socket) -> None:
+        """Record that a connection has sent its request, so that it keeps its place."""
+        with self._lock:
+            if connection in self._silent:
+                self._silent.remove(connection)
+                self._served.append(connection)
+
+    def shutdown_request(self, request: _Request) -> None:
+        """Stop counting a connection, and close it."""
+        with self._lock:
+            self._silent = [other for other in self._silent if other is not request]
+            self._served = [other for other in self._served if other is not request]
+        super().shutdown_request(request)
 
     def handle_error(self, request: object, client_address: object) -> None:
         """Ignore errors such as a client's disconnect, which do not belong in the node's log."""
@@ -172,6 +196,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         """Serve a static file, or a response from the node's event loop (503 if it is stalled)."""
+        self.server.on_request_read(self.connection)
         path = self.path.partition("?")[0]
         if path in _STATIC_FILES:
             response = _Response(*_STATIC_FILES[path])

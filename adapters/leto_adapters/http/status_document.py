@@ -158,5 +158,5 @@ def _raft_fields(cluster_view: ClusterView, check_result: CheckResult | None) ->
         "commit_index": raft.commit_index,
         "last_applied": raft.last_applied,
         "compared_at_ms": None if check_result is None else check_result.unix_ms,
-        "compared": None if check_result is None else str(check_result),
+        "compared": None if check_result is None else check_result.describe(shows_keys=False),
     }

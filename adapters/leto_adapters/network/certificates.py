@@ -135,6 +135,14 @@ class Tls:
             callback()
 
     @property
+    def certificate_ports(self) -> tuple[Port, ...]:
+        """The ports that admit only those who present a certificate."""
+        if self.is_optional:
+            return ()
+        needs_client_certificates = self.files.auth_clients is AuthClients.YES
+        return (Port.PEER, Port.CLIENT) if needs_client_certificates else (Port.PEER,)
+
+    @property
     def has_changed(self) -> bool:
         """True if all files exist and one has been modified since they were last read."""
         return self.files.changed_at() not in ([], self._changed_at)

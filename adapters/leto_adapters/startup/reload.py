@@ -101,6 +101,7 @@ class Reloader:
             secrets=self.secrets,
             certificate_ends_ms=None if tls is None else tls.expires_at_ms,
             error=self._secrets_error or (None if tls is None else tls.reload_error),
+            certificate_ports=() if tls is None else tls.certificate_ports,
         )
         if files != self._reported:
             self._reported = files

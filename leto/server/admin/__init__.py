@@ -3,8 +3,8 @@
 Reading order:
 - `frontend` wires these modules together, and `status` is the view of the node that they share.
   `store_status` is the part of it that depends on keys. `shutdown` stops the node gracefully.
-- `health` has the health checks, each of which may find a `condition`. `health_monitor` logs those,
-  and feeds the `progress_history` by which lag is measured in time.
+- `health` and `open_ports` have the health checks, each of which may find a `condition`.
+  `health_monitor` logs those, and feeds the `progress_history` by which lag is measured in time.
 - `info` serves INFO, and `check_result` holds the result of the last consistency check.
   `parameters` and `config_command` serve CONFIG.
 - `node_commands` is the table of commands that need no keys. `raft_command` parses RAFT,

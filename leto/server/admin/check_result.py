@@ -56,11 +56,15 @@ class CheckResult:
 
     def __str__(self) -> str:
         """Describe the result for operators."""
+        return self.describe(shows_keys=True)
+
+    def describe(self, *, shows_keys: bool) -> str:
+        """Describe the result. The names of keys may be secrets, such as the tokens of sessions."""
         if not self.diverged_nodes:
             return "equal"
         names = ", ".join([node.name for node in self.diverged_nodes])
-        keys = " ".join(map(quote_arg, self.keys))
-        difference = f"keys {keys}" if keys else "data other than keys"
+        keys = " ".join(map(quote_arg, self.keys)) if shows_keys else "that leto status names"
+        difference = f"keys {keys}" if self.keys else "data other than keys"
         if self.fields:
             difference = f"{'fields' if self.fields[1:] else 'field'} {', '.join(self.fields)}"
         if self.edits:

@@ -6,6 +6,7 @@ The monitor has its own timer, so it keeps running while the disk hangs.
 from typing import TYPE_CHECKING, Final
 
 from leto.server.admin.health import find_conditions
+from leto.server.admin.open_ports import check_open_ports
 from leto.server.admin.status import ServerStatus
 from leto.server.host.timers import Timer, Timers
 
@@ -18,7 +19,11 @@ REPEAT_INTERVAL_US: Final = 3_600_000_000
 
 
 class HealthMonitor:
-    """A timer that samples progress, and logs each lasting condition, hourly, and its end."""
+    """A timer that samples progress, and logs each lasting condition, hourly, and its end.
+
+    An open port may be intended, so it is logged only once. That happens right after the start,
+    because a program that embeds a node may end within seconds.
+    """
 
     def __init__(self, server: ServerStatus, timers: Timers) -> None:
         self._server = server
@@ -27,10 +32,13 @@ class HealthMonitor:
         self._next_check_at: Micros = 0
         # When to log each active condition next, by its name and subject.
         self._next_log_at: dict[tuple[str, str], Micros] = {}
+        self._has_logged_open_ports = False
 
     def start(self) -> None:
         """Start sampling. Call this when the node has booted."""
         self._timer.set_in(SAMPLE_INTERVAL_US)
+        if self._server.store is None:  # only users in the log could close a port later
+            self._log_open_ports()
 
     def _on_timer(self) -> None:
         """Sample the log and the disk queue, and check the conditions if that is due."""
@@ -41,9 +49,22 @@ class HealthMonitor:
         server.commit_history.record(now, raft.last_applied + raft.lag)
         server.log_history.record(now, raft.last_log.index)
         server.disk_job_history.record(now, server.disk_queue.submitted_job_count)
+        if not self._has_logged_open_ports and self._has_current_users():
+            self._log_open_ports()
         if now >= self._next_check_at:
             self._next_check_at = now + CHECK_INTERVAL_US
             self._log_conditions(now)
+
+    def _has_current_users(self) -> bool:
+        view = self._server.cluster_view
+        if view is None or view.raft.leader is None:
+            return False
+        return view.has_replayed_log and view.raft.lag == 0
+
+    def _log_open_ports(self) -> None:
+        self._has_logged_open_ports = True
+        for condition in check_open_ports(self._server):
+            self._turn.log_warning(condition.text)
 
     def _log_conditions(self, now: "Micros") -> None:
         """Log the health conditions that persist, once an hour, and those that have ended.
@@ -54,6 +75,7 @@ class HealthMonitor:
         text_by_condition = {
             (condition.name, condition.subject): condition.text
             for condition in find_conditions(self._server)
+            if condition.name != "open_port"
         }
         for condition_key in [
             condition_key

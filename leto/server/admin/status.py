@@ -31,7 +31,7 @@ from leto.server.log.member import LocalMember
 from leto.server.log.repair.state import RepairState
 from leto.server.runtime_config import RuntimeConfig
 from leto.server.settings import Settings
-from leto.server.world import ProcessUsage
+from leto.server.world import Port, ProcessUsage
 
 if TYPE_CHECKING:
     from leto.kv import KeyValueMachine
@@ -65,6 +65,7 @@ class ServerStatus:
     process_usage: Callable[[], ProcessUsage] | None = None
     member: LocalMember | None = None
     certificate_expires_at_ms: int | None = None  # Unix time; None without TLS
+    certificate_ports: tuple[Port, ...] = ()  # those that require a certificate
     reload_error: str | None = None  # why the certificates or secrets on disk cannot be used
     # The Unix time of the newest backup that this process has served, or has found in its archive.
     last_backup_at_ms: int = 0

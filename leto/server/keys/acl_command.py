@@ -86,18 +86,6 @@ class AclCommands:
             )
             self._timers.call_in(_RETRY_US, self.bootstrap_default_password)
 
-    def warn_if_open(self) -> None:
-        """Log a warning if remote clients need no password, once this node has caught up."""
-        raft, turn = self._status.raft, self._status.turn
-        if raft is None or raft.leader is None or raft.last_applied < raft.commit_index:
-            self._timers.call_in(_RETRY_US, self.warn_if_open)
-        elif self._access_control.is_open_to_network:
-            remedy = "CONFIG SET requirepass, or listen on 127.0.0.1"
-            turn.log_warning(
-                "no password is set: anyone who can reach this port can read and change all data",
-                remedy=remedy,
-            )
-
     def serve_acl(
         self, connection: ClientConnection, request: Request, prefix: Request = ()
     ) -> None:

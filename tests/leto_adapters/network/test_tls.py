@@ -19,7 +19,7 @@ from cryptography import x509
 from leto.server.world import Port
 from leto_adapters import command_line, logs
 from leto_adapters.commands import certs, recover, status
-from leto_adapters.network.certificates import Tls, describe_ssl_error
+from leto_adapters.network.certificates import AuthClients, Tls, describe_ssl_error
 from leto_adapters.network.dialer import CannotConnect, connect
 from leto_adapters.network.tls import AcceptedStream, DialledStream, HandshakeQueue
 from leto_adapters.runtime import disk
@@ -112,6 +112,24 @@ async def test_a_node_that_needs_tls_talks_to_no_other(certificates):
     async with listening(Port.PEER, None) as port:
         with pytest.raises(CannotConnect, match="closed during the TLS handshake"):
             await connect(f"127.0.0.1:{port}", End, Tls(files_in(certificates)))
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "options, ports",
+    [
+        ({}, (Port.PEER,)),
+        ({"auth_clients": AuthClients.OPTIONAL}, (Port.PEER,)),
+        ({"auth_clients": AuthClients.YES}, (Port.PEER, Port.CLIENT)),
+        ({"auth_clients": AuthClients.YES, "is_optional": True}, ()),
+    ],
+)
+def test_the_node_is_told_which_ports_require_a_certificate(certificates, options, ports):
+    events = []
+
+    Reloader(Tls(files_in(certificates, **options)), lambda: (), events.append)
+
+    assert [ports] == [event.certificate_ports for event in events]
 
 
 @pytest.mark.extended

@@ -98,13 +98,6 @@ class NodeRunner:
             self._settings.record()
             proxy = ServiceProxy()
             plan = self._settings.plan(self._machine, proxy.describe(self._settings))
-            is_unprotected = not plan.settings.secrets and self._settings.tls is None
-            if is_unprotected and not plan.settings.listen_address.is_loopback:
-                logs.log(
-                    LogLevel.WARNING,
-                    "the database has no secret, so anyone who reaches its port can change it",
-                    remedy=self._settings.wording.secret_remedy,
-                )
             async with run_node(self._machine, None, plan) as node:
                 proxy.service = service = Service(node, self._machine, self._settings.directory)
                 await service.run()

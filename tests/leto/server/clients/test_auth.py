@@ -229,21 +229,6 @@ def test_protected_mode_refuses_other_machines_until_there_is_a_password(world):
     assert stranger.execute("GET k") is None
 
 
-@pytest.mark.parametrize(
-    "settings, warnings",
-    [({}, 1), ({"listen": "127.0.0.1:1379"}, 0), ({"requirepass": "secret"}, 0)],
-)
-def test_a_node_that_serves_everybody_says_so_when_it_starts(world, settings, warnings):
-    machine = world.founded(**settings)
-    world.run(200)
-
-    assert warnings == len(
-        machine.messages(
-            "no password is set: anyone who can reach this port can read and change all data"
-        )
-    )
-
-
 def test_little_is_held_for_those_who_have_not_said_a_password(world):
     machine = world.founded(requirepass="secret")
     client, stranger = world.client(machine), world.client(machine)

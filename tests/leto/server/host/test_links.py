@@ -9,7 +9,6 @@ from leto.raft.entries import SnapshotMark
 from leto.raft.messages import AppendEntries, InstallSnapshot, TimeoutNow
 from leto.raft.types import BEFORE_LOG, NodeId
 from leto.resp import OK
-from leto.server.admin.health import find_conditions
 from leto.server.world import Dial, Port
 from leto.wire import (
     NO_CLUSTER,
@@ -23,6 +22,7 @@ from leto.wire import (
     decode,
     encode,
 )
+from tests.support.damage import find_faults
 
 PATIENT = Config()  # an election takes seconds
 
@@ -216,7 +216,7 @@ def copy_of(machine):
 
 
 def condition_names(machine):
-    return [condition.name for condition in find_conditions(machine.node.status)]
+    return [condition.name for condition in find_faults(machine.node.status)]
 
 
 @pytest.mark.parametrize("has_same_incarnation", [False, True])

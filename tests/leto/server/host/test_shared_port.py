@@ -1,50 +1,83 @@
 import pytest
 
-from leto.server.host.shared_port import shared_port_acceptor
-from leto.server.world import ConnectionAccepted, ConnectionId, Port
+from leto.resp import PONG
+from leto.server.host.shared_port import SILENT_CONNECTIONS_MAX
+from leto.server.world import Port
+from leto.wire import FRAME_MAGIC
+from tests.leto.server.program.test_program import founded
 
-ACCEPTED = ConnectionAccepted(ConnectionId(1), Port.PEER, "127.0.0.1:1", "127.0.0.1:2")
-
-
-class Endpoints:
-    """Remembers what reached it."""
-
-    def __init__(self):
-        self.heard = []
-
-    def accept(self, event):
-        assert ACCEPTED == event
-        return self
-
-    def on_data(self, data):
-        self.heard.append(data)
-
-    def on_backlog(self, unsent_bytes):
-        self.heard.append(unsent_bytes)
-
-    def on_closed(self, reason):
-        self.heard.append(reason)
+HANDSHAKE_MS = 2_000
 
 
-@pytest.mark.parametrize(
-    "pieces,nodes,clients",
-    [
-        ([b"LR", b"..."], [b"LR", b"...", 7, "gone"], []),
-        ([b"L", b"R..."], [b"LR...", 7, "gone"], []),
-        ([b"LEAVE b\r\n"], [], [b"LEAVE b\r\n", 7, "gone"]),
-        ([b"*", b"1\r\n"], [], [b"*1\r\n", 7, "gone"]),
-        ([b"L"], [], []),
-        ([], [], []),
-    ],
-)
-def test_the_first_bytes_tell_a_node_from_a_client(pieces, nodes, clients):
-    for_nodes, for_clients = Endpoints(), Endpoints()
-    connection = shared_port_acceptor(for_nodes.accept, for_clients.accept)(ACCEPTED)
+@pytest.fixture
+def machine(world):
+    """An embedded node."""
+    return founded(world).machine
+
+
+def client_count(machine):
+    return len(machine.server.status.clients)
+
+
+@pytest.mark.parametrize("pieces", [[b"PING\r\n"], [b"*", b"1\r\n$4\r\nPING\r\n"]])
+def test_the_first_bytes_tell_a_client_from_a_node(world, machine, pieces):
+    client = world.client(machine, Port.PEER)
 
     for piece in pieces:
-        connection.on_data(piece)
-    connection.on_backlog(7)
-    connection.on_closed("gone")
+        client.send_raw(piece)
+    world.run(2 * HANDSHAKE_MS)
 
-    assert nodes == for_nodes.heard
-    assert clients == for_clients.heard
+    assert [PONG] == client.received()
+    assert not client.is_closed
+
+
+@pytest.mark.parametrize("pieces", [[FRAME_MAGIC], [FRAME_MAGIC[:1], FRAME_MAGIC[1:]]])
+def test_the_first_bytes_tell_a_node_from_a_client(world, machine, pieces):
+    peer = world.client(machine, Port.PEER)
+    answers = []
+    peer.parser = type("Recorder", (), {"feed": staticmethod(answers.append)})
+
+    for piece in pieces:
+        peer.send_raw(piece)
+
+    assert answers[0].startswith(FRAME_MAGIC)
+    assert 0 == client_count(machine)
+
+
+@pytest.mark.parametrize("sent", [b"", b"*"])
+def test_an_embedded_node_closes_a_silent_connection(world, machine, sent):
+    client = world.client(machine, Port.PEER)
+    if sent:
+        client.send_raw(sent)
+
+    world.run(HANDSHAKE_MS - 100)
+    assert not client.is_closed
+    world.run(200)
+
+    assert client.is_closed
+
+
+def test_silent_connections_are_few_and_keep_nobody_out(world, machine):
+    silent = [world.client(machine, Port.PEER) for _ in range(3 * SILENT_CONNECTIONS_MAX)]
+
+    assert SILENT_CONNECTIONS_MAX == sum(not client.is_closed for client in silent)
+    assert PONG == world.client(machine, Port.PEER).execute("PING")
+
+
+def test_connections_that_have_ended_leave_their_places(world, machine):
+    waiting = world.client(machine, Port.PEER)
+
+    for _ in range(SILENT_CONNECTIONS_MAX):
+        world.client(machine, Port.PEER).disconnect()
+
+    assert PONG == waiting.execute("PING")
+
+
+def test_a_server_with_one_port_counts_a_silent_connection_as_a_client(world):
+    machine = world.founded(listen=":1379", peer_bind=":1379")
+    client = world.client(machine, Port.PEER)
+
+    world.run(2 * HANDSHAKE_MS)
+
+    assert 1 == client_count(machine)
+    assert PONG == client.execute("PING")

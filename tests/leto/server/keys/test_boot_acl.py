@@ -5,10 +5,10 @@ import pytest
 
 from leto.resp import OK, ErrorReply
 from leto.server import WriteMode
-from leto.server.admin.health import find_conditions
 from leto.server.keys import boot_acl
 from leto.server.log.errors import LOADING_DISK_FULL
 from leto.server.world import DiskSpaceMeasured
+from tests.support.damage import find_faults
 
 LOADING = ErrorReply("LOADING Leto is loading the dataset in memory")
 NO_AUTH = ErrorReply("NOAUTH Authentication required.")
@@ -170,7 +170,7 @@ def test_a_node_that_cannot_start_for_lack_of_room_says_so(world):
     world.settle()
 
     assert LOADING_DISK_FULL == ask(machine, "AUTH old")
-    assert ["disk_full", "loading"] == [c.name for c in find_conditions(machine.server.status)]
+    assert ["disk_full", "loading"] == [c.name for c in find_faults(machine.server.status)]
 
 
 def test_a_long_log_is_searched_in_steps(world):

@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import attrs
 
-from leto.server.admin.health import find_conditions
 from leto.server.program import NotDone
 from leto.server.program.calls import CallSubmitter, LeaderDeclined
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.world import ClockTicked, Port
 from tests.support import programs
+from tests.support.damage import find_faults
 
 load = functools.lru_cache(20)(programs.load)
 
@@ -92,7 +92,7 @@ class Host:
 
     @property
     def conditions(self):
-        return {each.name: each.text for each in find_conditions(self.computer.node.status)}
+        return {each.name: each.text for each in find_faults(self.computer.node.status)}
 
     def compare(self):
         return self.world.client(self.computer, Port.PEER).execute("RAFT COMPARE")
@@ -105,7 +105,7 @@ class Host:
     @property
     def difference(self):
         """What `leto status` says about differences in the data."""
-        conditions = find_conditions(self.computer.node.status)
+        conditions = find_faults(self.computer.node.status)
         return "".join(
             condition.text for condition in conditions if condition.name == "nodes_differ"
         )

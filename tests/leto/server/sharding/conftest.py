@@ -39,7 +39,8 @@ class Cluster:
         warnings = [
             text for name, text in health.items() if name.startswith(("problem", "warning"))
         ]
-        return " | ".join(text for text in warnings if "runs without -join" not in text)
+        about_settings = ("runs without -join", "anyone who can reach")
+        return " | ".join(text for text in warnings if not any(p in text for p in about_settings))
 
     def roles(self, machine):
         return {member.name: member.role.value for member in machine.raft.configuration.members}

@@ -3,8 +3,8 @@
 import attrs
 import pytest
 
-from leto.server.admin.health import find_conditions
 from tests.leto.server.sharding.test_disasters import Operator, address
+from tests.support.damage import find_faults
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def test_a_restored_node_has_a_warning_even_without_shards_and_join(world):
     copy = operator.restore(operator.back_up(original))
 
     assert [[], ["survives_no_loss"]] == [
-        [condition.name for condition in find_conditions(machine.node.status)]
+        [condition.name for condition in find_faults(machine.node.status)]
         for machine in (original, copy)
     ]
 
@@ -61,9 +61,7 @@ def test_a_restored_node_has_a_warning_even_without_shards_and_join(world):
 def test_a_restored_shard_of_one_node_has_a_warning(restored):
     _, lower, _ = restored
 
-    assert "survives_no_loss" in [
-        condition.name for condition in find_conditions(lower.node.status)
-    ]
+    assert "survives_no_loss" in [condition.name for condition in find_faults(lower.node.status)]
 
 
 def test_a_new_node_waits_while_its_own_shard_has_no_leader(world):
@@ -84,6 +82,6 @@ def test_a_new_node_waits_while_its_own_shard_has_no_leader(world):
 def test_a_node_that_does_not_know_its_host_leaves_it_to_the_operator(restored):
     _, lower, _ = restored
 
-    texts = [condition.text for condition in find_conditions(lower.node.status)]
+    texts = [condition.text for condition in find_faults(lower.node.status)]
 
     assert any(text.endswith("-join <host of id3>:3379") for text in texts), texts

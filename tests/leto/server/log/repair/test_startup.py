@@ -7,13 +7,13 @@ import pytest
 
 from leto.raft.configuration import MemberRole
 from leto.resp import OK, ErrorReply
-from leto.server.admin.health import find_conditions
 from leto.server.log.errors import LOADING_AWAITS_REPAIR
 from leto.server.world import DiskJob
 from leto.wal import SegmentReader, segment_name
 from leto.wal.frames import encode_frame
 from leto.wal.records import FORMAT, NOWHERE
 from tests.support.damage import (
+    find_faults,
     flip_bit_in,
     info_fields,
     kept_files,
@@ -23,7 +23,7 @@ from tests.support.damage import (
 
 
 def condition_names(machine):
-    return [condition.name for condition in find_conditions(machine.node.status)]
+    return [condition.name for condition in find_faults(machine.node.status)]
 
 
 def assert_is_voter_with_all_data(machine, machines):
