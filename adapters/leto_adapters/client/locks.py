@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from leto_adapters.client import scripts
 from leto_adapters.client.session import TOKEN_FLOOR, Session
-from leto_adapters.leases.claims import PLACE_TTL_MAX_MS, Claim, Outcome
+from leto_adapters.leases.claims import PLACE_TTL_MS, Claim, Outcome
 from leto_adapters.leases.context import LeaseContext
 from leto_adapters.leases.lease import now_s
 
@@ -50,8 +50,8 @@ class LockClaim(Claim[int]):
             self.ttl_ms,
             self._holder,
             TOKEN_FLOOR,
-            min(self.ttl_ms, PLACE_TTL_MAX_MS),
-            PLACE_TTL_MAX_MS,
+            min(self.ttl_ms, PLACE_TTL_MS),
+            PLACE_TTL_MS,
         )
         if ahead_count != self._ahead_count:
             self._ahead_count, self._advanced_at_s = ahead_count, now_s()

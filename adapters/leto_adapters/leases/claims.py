@@ -14,8 +14,8 @@ from weakref import WeakKeyDictionary
 
 ResultT = TypeVar("ResultT")
 
-PLACE_TTL_MAX_MS: Final = 2_000
-"""How long a waiter keeps its place in a line without a renewal. A dead one delays all others."""
+PLACE_TTL_MS: Final = 2_000
+"""How long a new place in a line lasts without a renewal, unless the lock's TTL is shorter."""
 
 _RETRY_DELAY_MIN_MS: Final = 500
 _RETRY_DELAY_MAX_MS: Final = 600_000

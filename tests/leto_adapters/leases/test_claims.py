@@ -98,6 +98,39 @@ def test_a_dead_waiter_delays_the_others_only_briefly(library):
     assert ["held", "unavailable", "acquired", "acquired"] == events
 
 
+def test_a_waiter_that_dies_after_a_long_wait_delays_repeated_tries_once(library):
+    events = []
+
+    async def hold(app, _counter, _queue):
+        async with app.lock("stock", ttl_s=3_600):
+            await asyncio.sleep(2.5)
+        events.append("released")
+
+    async def wait(app, _counter, _queue):
+        await asyncio.sleep(0.3)
+        await app.lock("stock", ttl_s=3_600).__aenter__()
+
+    async def keep_trying(app, _counter, _queue):
+        await asyncio.sleep(0.6)
+        while True:
+            with suppress(LeaseUnavailable):
+                async with app.lock("stock", timeout_s=0):
+                    events.append("acquired")
+            await asyncio.sleep(0.25)
+
+    def test(w):
+        start_all(w, library, hold, wait, keep_trying)
+        time.sleep(2.2)
+        w.hosts[1].kill()
+        wait_for(lambda: events, "the lock is not released", interval_s=0.05)
+        wait_for(lambda: len(events) >= 2, "the lock stays unused", within_s=3, interval_s=0.05)
+        wait_for(lambda: len(events) >= 3, "it does so again", within_s=0.5, interval_s=0.05)
+
+    run(library, test)
+
+    assert ["released", "acquired", "acquired"] == events
+
+
 def test_a_failing_job_lets_later_jobs_run_and_is_retried_less_and_less(library):
     attempts = []
 
