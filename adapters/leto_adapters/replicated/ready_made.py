@@ -13,6 +13,7 @@ from typing import Final, Generic, TypeVar, overload
 import attrs
 
 from leto.replicated import command
+from leto.replicated.indexes import expired_keys, lowest_key, next_expiry_ms
 from leto.replicated.machine import context_of
 from leto.replicated.working_copies import is_in_command
 from leto_adapters.leases import JobClaim, LeaseContext
@@ -221,13 +222,11 @@ class Queue(Machine, Generic[T]):
         `waiting` maps sequence numbers to unclaimed items, and `lowest` is a lower bound for those
         numbers. `taken` maps each worker's id to its job, whose claim expires at `until_ms`.
         """
-        for other_key, job in list(self.taken.items()):
-            if job.until_ms <= self.now_ms:
-                self._requeue_job(other_key)
+        for other_key in expired_keys(self.taken, self.now_ms):
+            self._requeue_job(other_key)
         if not self.waiting:
             return None
-        while self.lowest not in self.waiting:
-            self.lowest += 1
+        self.lowest = lowest_key(self.waiting, self.lowest)
         job = Job(self.lowest, self.waiting.pop(self.lowest), self.now_ms + ttl_ms)
         self.taken[key] = job
         return job
@@ -279,9 +278,10 @@ class _QueueClaim(JobClaim[Job[T]]):
         """
         queue = self._queue
         while not queue.waiting:
-            now_ms = self._caller.log_time.now_ms
-            remaining_ms = [job.until_ms - now_ms for job in queue.taken.values()]
-            if (wait_ms := min([_CLAIMS_CHECK_INTERVAL_MS, *remaining_ms])) <= 0:
+            wait_ms = _CLAIMS_CHECK_INTERVAL_MS
+            if (expiry_ms := next_expiry_ms(queue.taken)) is not None:
+                wait_ms = min(wait_ms, expiry_ms - self._caller.log_time.now_ms)
+            if wait_ms <= 0:
                 return
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_ms / 1000):

@@ -112,6 +112,7 @@ class ChangeApplier:
             operations.set_key(target, key, value)
         if order and not isinstance(target, SharedSortedDict):
             _reorder(target, order)
+            target.key_index = None
 
     def _change_copy(self, stored_type: Any, old: Any, change: Change) -> Any:
         """Return a changed copy of a wrapped collection, which this level stores as one value.

@@ -58,6 +58,8 @@ def find(target: Any, value: object, position: int | None) -> int:
 def delete_key(target: Any, key: object) -> None:
     """Delete an entry of a dict."""
     (SharedSortedDict if isinstance(target, SharedSortedDict) else dict).__delitem__(target, key)
+    if target.key_index is not None:
+        target.key_index.on_deleted(key)
 
 
 def set_key(target: Any, key: object, value: object) -> None:
@@ -66,6 +68,8 @@ def set_key(target: Any, key: object, value: object) -> None:
         target.fill([key], [value])
     else:
         dict.__setitem__(target, key, value)
+        if target.key_index is not None:
+            target.key_index.on_set(key, value)
 
 
 def add_element(target: Any, value: object) -> None:
