@@ -47,7 +47,7 @@ def find_crash_bug(case: Case, *, cuts_power: bool) -> Violation | None:
         return None
     for ((_, result),) in (before, after):
         subject.on_uninterrupted(STATE, result)
-    check_repeatable(after, _Run(case).state_after(seed=1))
+    check_repeatable(after, _Run(case).state_after(seed=1), has_workers=whole.has_workers)
     crashes_per_point = 1 + len(_LOSES_EVERYTHING) * cuts_power
     for trial in case.select(range((whole.point_count + 1) * crashes_per_point)):
         point, variant = divmod(trial, crashes_per_point)
@@ -111,7 +111,7 @@ class _Run:
         self.place = ["after the call has returned"]
         self.call_result = self._state = NEVER_RETURNS
         self.losses: list[Loss] = []
-        self._is_prepared = False
+        self._is_prepared = self.has_workers = False
         self._case, self._point, self._loss_seed = case, point, loss_seed
 
     def state_before(self) -> Outcome:
@@ -145,8 +145,9 @@ class _Run:
             for main in mains:
                 run_process(host, partial(main, host), case.subject.timeout_s)
 
-        entries = case.simulate(test, seed).journal.entries
-        self.losses = [loss for entry in entries for loss in entry.losses]
+        world = case.simulate(test, seed)
+        self.losses = [loss for entry in world.journal.entries for loss in entry.losses]
+        self.has_workers = world.kernel.thread_count > len(world.kernel.processes)
         return ((STATE, self._state),)
 
     def _prepare(self) -> None:

@@ -79,7 +79,7 @@ class _Search:
         for outcome in self._allowed:
             for name, (_, result) in zip(names, outcome, strict=True):
                 self._subject.on_uninterrupted(name, result)
-        check_repeatable(other_seed, forwards)
+        check_repeatable(other_seed, forwards, has_workers=self._listing.has_workers)
         # The second call may sleep or sync. If it takes much longer, it waits for the first.
         self._stop_s = 3 * max(run.second_duration_s for run in runs) + MOMENT_S
 

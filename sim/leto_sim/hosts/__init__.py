@@ -10,8 +10,8 @@ The modules, from the top down. Each imports only those that follow it.
     - What programs call: `fakes`; `native` detects what C code does without them.
     - A process: `process`, with `signals`, `network`, `storage` and `isolation`.
     - Interrupting a thread: `selection`, `holds`, `stalls` with `stall_sites` and `run_queue`,
-      `census` with `accesses`, `crash_points`, `points`, `tracing`, `locks` and `hangs`.
-      `task_order` observes tasks.
+      `census` with `accesses`, `crash_points`, `points`, `tracing`, `loops`, `locks` and
+      `hangs`. `task_order` observes tasks.
     - Scheduling: `threads`, `unwinding`, `dispatcher` and `aborts`.
     - Basics: `buffers`, `clock`, `current`, `errors`, `failures` and `frames`.
 """

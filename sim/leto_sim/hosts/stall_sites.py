@@ -10,14 +10,16 @@ line of the program that has led to it.
 import dis
 import sys
 from collections.abc import Callable, Collection
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import blake2b
+from traceback import walk_stack
 from types import CodeType, FrameType
 from typing import Final, NamedTuple
 
 import attrs
 
 from leto_sim.hosts.frames import is_installed, module_of, package_of
+from leto_sim.hosts.loops import find_while_loops, has_while_statement
 from leto_sim.hosts.points import Point
 from leto_sim.hosts.threads import PointKind, SimulatedThread, current_thread
 from leto_sim.hosts.tracing import LineTracer, Selected, find_updates
@@ -29,6 +31,7 @@ _HOT_SAMPLE_INTERVAL: Final = 7
 _NEVER_STALLING: Final = frozenset(
     {"", "_pytest", "attr", "hypothesis", "leto", "leto_sim", "pluggy"}
 )
+_NEVER_SPINNING: Final = _NEVER_STALLING | sys.stdlib_module_names | {ADAPTERS, "pytest"}
 # The modules of the standard library that work on their caller's data.
 _DATA_MODULES: Final = frozenset(
     {
@@ -127,11 +130,12 @@ class Sites:
     _line_counts: dict[tuple[object, ...], int] = attrs.field(factory=dict, init=False)
     _chosen_lines: dict[int, Collection[int]] = attrs.field(factory=dict, init=False)  # by code ID
 
-    def new_tracer(self) -> LineTracer:
-        """Return a tracer that reports the chosen lines as points."""
-        if self.on_any_line is None:
-            return LineTracer(self._select_lines, self._reach_line, _reach_update)
-        return LineTracer(self._select_all_lines, self._reach_any_line, _reach_update)
+    def new_tracer(self, on_round: Callable[[bool], None]) -> LineTracer:
+        """Return a tracer that reports the chosen lines as points, and the rounds of all loops."""
+        select, on_line = self._select_lines, self._reach_line
+        if self.on_any_line is not None:
+            select, on_line = self._select_all_lines, self._reach_any_line
+        return LineTracer(partial(_add_loops, select), on_line, _reach_update, on_round)
 
     def draw(self, key: str) -> float:
         """Return a number from 0 to 1 that depends only on the seed and `key`."""
@@ -193,7 +197,7 @@ class Sites:
         chosen = self._select_lines(frame) if self.line_share else None
         if self._is_excluded(package) or package in sys.stdlib_module_names:
             return chosen
-        lines, offsets = chosen or Selected()
+        lines, offsets, _ = chosen or Selected()
         self._chosen_lines[id(code)] = lines
         return Selected(() if code.co_filename.startswith("<") else _lines_of(code), offsets)
 
@@ -232,6 +236,31 @@ class Sites:
             if package not in sys.stdlib_module_names:
                 return frame
         return None
+
+
+def new_loop_tracer(on_round: Callable[[bool], None]) -> LineTracer:
+    """Return a tracer that reports no points, but only the rounds of loops."""
+    return LineTracer(partial(_add_loops, _ignore), _ignore, _ignore, on_round)
+
+
+def may_spin(innermost: FrameType) -> bool:
+    """Return whether a file of the program that has a frame on a stack contains a `while` loop."""
+    frames = (frame for frame, _ in walk_stack(innermost) if _is_of_program(frame))
+    return any(has_while_statement(frame.f_code.co_filename) for frame in frames)
+
+
+def _is_of_program(frame: FrameType) -> bool:
+    return package_of(frame) not in _NEVER_SPINNING
+
+
+def _add_loops(select: Callable[[FrameType], Selected | None], frame: FrameType) -> Selected | None:
+    selected = select(frame)
+    if not _is_of_program(frame):
+        return selected
+    return (selected or Selected())._replace(loops=find_while_loops(frame.f_code))
+
+
+def _ignore(_frame: FrameType) -> None: ...
 
 
 def _lines_of(code: CodeType) -> set[int]:

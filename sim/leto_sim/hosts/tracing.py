@@ -2,7 +2,7 @@
 
 import dis
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache
 from itertools import pairwise
 from traceback import walk_stack
@@ -20,10 +20,11 @@ _BACKWARD_JUMPS: Final = {number for name, number in dis.opmap.items() if "JUMP_
 
 
 class Selected(NamedTuple):
-    """The lines to report in some code, and the offsets of single instructions."""
+    """The lines to report in some code, the offsets of single instructions, and its `loops`."""
 
     lines: Collection[int] = ()
     offsets: Collection[int] = ()
+    loops: Mapping[int, bool] = {}
 
 
 @lru_cache(maxsize=8_192)
@@ -65,6 +66,7 @@ class LineTracer:
         select: Returns what to report in a frame's code, or None to ignore its whole module.
         on_line: Called before each such line.
         on_instruction: Called before each such instruction.
+        on_round: Called before each round of such a loop, with whether that is idle.
 
     Attributes:
         is_blocked: Whether other tools have left no way to trace.
@@ -75,9 +77,11 @@ class LineTracer:
         select: Callable[[FrameType], Selected | None],
         on_line: Callable[[FrameType], None],
         on_instruction: Callable[[FrameType], None],
+        on_round: Callable[[bool], None],
     ) -> None:
         self.is_blocked = False
         self._select, self._on_line, self._on_instruction = select, on_line, on_instruction
+        self._on_round = on_round
         self._ignored_modules: set[str | None] = set()
         self._selected: dict[int, Selected] = {}  # by the ID of the code
         self._codes: list[CodeType] = []  # keeps these IDs valid
@@ -151,9 +155,14 @@ class LineTracer:
         )
 
     def _on_line_event(self, _code: CodeType, line: int) -> object:
-        frame = sys._getframe(1)  # noqa: SLF001 - documented
-        if line not in self._selected_in(frame).lines:
-            return _MONITORING.DISABLE
+        return self._report_line(sys._getframe(1), line)  # noqa: SLF001 - documented
+
+    def _report_line(self, frame: FrameType, line: int) -> object:
+        lines, _, loops = self._selected_in(frame)
+        if line in loops:
+            self._on_round(loops[line])
+        if line not in lines:
+            return None if line in loops else _MONITORING.DISABLE
         with TRACING:
             self._on_line(frame)
         return None
@@ -161,12 +170,9 @@ class LineTracer:
     def _on_jump_event(self, code: CodeType, source: int, target: int) -> object:
         """Report each round of a loop within one line, such as a comprehension, like `settrace`."""
         frame = sys._getframe(1)  # noqa: SLF001 - documented
-        is_selected = target < source and frame.f_lineno in self._selected_in(frame).lines
-        if not is_selected or _line_at(code, target) != frame.f_lineno:
+        if target > source or _line_at(code, target) != frame.f_lineno:
             return _MONITORING.DISABLE
-        with TRACING:
-            self._on_line(frame)
-        return None
+        return self._report_line(frame, frame.f_lineno)
 
     def _on_instruction_event(self, code: CodeType, offset: int) -> object:
         if offset not in self._selected[id(code)].offsets:
@@ -181,13 +187,15 @@ class LineTracer:
         # `id` and `f_code` are slow, because each raises an audit event.
         if frame.f_globals.get("__name__") in self._ignored_modules:
             return None
-        lines, offsets = self._selected_in(frame)
+        lines, offsets, loops = self._selected_in(frame)
         if offsets:
             frame.f_trace_opcodes = True
-        elif not lines:
+        elif not lines and not loops:
             return None
 
         def on_event(frame: FrameType, event: str, _argument: object) -> None:
+            if loops and event == "line" and frame.f_lineno in loops:
+                self._on_round(loops[frame.f_lineno])
             if event == "line" and frame.f_lineno in lines:
                 with TRACING:
                     self._on_line(frame)

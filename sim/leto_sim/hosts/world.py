@@ -134,6 +134,7 @@ class HostWorld:
             stalls=(Stalls if plan.hold is None else HoldingStalls)(
                 seed,
                 plan,
+                can_stall=can_stall,
                 is_requested=bool(stalls),
                 long_delay_max_us=round(
                     min(time_limit_s, TIME_LIMIT_S) * _LONG_STALL_SHARE * SECOND

@@ -18,6 +18,7 @@ _THREAD: Final = 500
 _EVENT: Final = 60
 _IMPORTED_NAME: Final = 40
 _CENSUS_STEP: Final = 20
+_COLLECTION: Final = 50_000
 _FRESH_FIXTURE: Final = 50_000  # a guess, because a fixture may do anything
 _POINTS: Final = {
     PointKind.EFFECT: 200,
@@ -37,6 +38,7 @@ def count_work(kernel: Kernel, fresh_fixture_count: int) -> int:
         + _THREAD * kernel.thread_count
         + _EVENT * kernel.dispatcher.event_count
         + _IMPORTED_NAME * kernel.imported_names
+        + _COLLECTION * kernel.collection_count
         + _FRESH_FIXTURE * fresh_fixture_count
         + _CENSUS_STEP * len(census.steps if census else ())
         + sum(_POINTS[kind] * count for kind, count in kernel.point_counts.items())

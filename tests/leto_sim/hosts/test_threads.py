@@ -1,8 +1,10 @@
 """Threads, locks, signals and the end of a process on a simulated host."""
 
+import _thread
 import atexit
 import contextvars
 import ctypes
+import gc
 import os
 import queue
 import signal
@@ -10,6 +12,7 @@ import socket
 import sys
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from itertools import repeat
@@ -17,7 +20,7 @@ from pathlib import Path
 
 import pytest
 
-from leto_sim.hosts import HostWorld, Stuck, TookTooLong, dispatcher
+from leto_sim.hosts import HostWorld, OutsideTheWorld, Stuck, TookTooLong, dispatcher
 
 
 def result_of(main, *arguments, seed=0):
@@ -307,3 +310,91 @@ def test_a_thread_that_spins_on_a_lock_lets_the_holder_run(earlier_lock):
         return round(w.now_us / 1e6, 2)
 
     assert 0.02 == HostWorld(1, stalls=False).run(test)
+
+
+def raise_in_thread(error):
+    def fail():
+        raise error
+
+    thread = threading.Thread(target=fail)
+    thread.start()
+    thread.join()
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, GeneratorExit])
+def test_an_exception_of_a_thread_that_would_end_pytest_only_fails_the_test(error):
+    with pytest.raises(RuntimeError, match=f"a thread has ended with {error.__name__}"):
+        result_of(raise_in_thread, error)
+
+
+def test_interrupt_main_reaches_only_the_program():
+    def main():
+        threading.Timer(1, _thread.interrupt_main).start()
+        try:
+            time.sleep(5)
+        except KeyboardInterrupt:
+            return "interrupted"
+
+    assert "interrupted" == result_of(main)
+
+
+def test_the_excepthook_of_a_program_handles_only_the_errors_of_its_own_threads():
+    def main():
+        seen = []
+        threading.excepthook = lambda arguments: seen.append(arguments.exc_type.__name__)
+        raise_in_thread(KeyError)
+        return seen
+
+    def test(w):
+        assert ["KeyError"] == w.hosts[0].run(main)
+        w.hosts[1].run(raise_in_thread, IndexError)
+
+    hook = threading.excepthook
+
+    with pytest.raises(IndexError):
+        HostWorld(2).run(test)
+    assert hook is threading.excepthook
+
+
+def test_an_excepthook_that_passes_an_error_on_has_not_handled_it():
+    def main():
+        previous = threading.excepthook
+        threading.excepthook = lambda arguments: previous(arguments)  # noqa: PLW0108
+        raise_in_thread(KeyError)
+
+    with pytest.raises(KeyError):
+        result_of(main)
+
+
+def test_a_start_method_from_before_the_run_is_named_in_the_error():
+    start = threading.Thread(target=int).start
+
+    with pytest.raises(OutsideTheWorld, match="`start` of a thread, which was stored before"):
+        HostWorld(1).run(lambda _: start())
+
+
+class Cycle:
+    def __init__(self):
+        self.itself = self
+
+
+@pytest.mark.extended
+def test_a_program_can_collect_its_garbage():
+    def main():
+        cycles = [Cycle(), Cycle()]
+        references, live_counts = [*map(weakref.ref, cycles)], []
+        while cycles:
+            cycles.pop()
+            gc.collect()
+            live_counts.append(sum(reference() is not None for reference in references))
+        return live_counts
+
+    assert [1, 0] == result_of(main)
+
+
+def test_a_program_does_not_finalize_the_garbage_of_another():
+    world = HostWorld(2)
+
+    world.simulate(lambda w: (w.hosts[0].run(int), w.hosts[1].run(lambda: gc.collect())))  # noqa: PLW0108
+
+    assert "frees nothing" in world.kernel.notices["collect"]

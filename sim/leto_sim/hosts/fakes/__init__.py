@@ -79,7 +79,7 @@ def _audit(
         process := current_process()
     ):
         if event in unsupported.REJECTED_EVENTS:
-            process.reject(unsupported.REJECTED_EVENTS[event])
+            unsupported.reject_event(process, event)
         if process.disk is not None:
             paths.on_event(process, process.disk, event, arguments)
         elif not process.has_ended:

@@ -1,5 +1,6 @@
 """Fakes for randomness, signals, and the calls that would affect the test's real process."""
 
+import _thread
 import atexit
 import ctypes.util
 import faulthandler
@@ -30,6 +31,7 @@ from leto_sim.hosts.frames import package_of, system_caller
 from leto_sim.hosts.isolation.marshalling import is_private_module
 from leto_sim.hosts.process import FIRST_PID, Process
 from leto_sim.hosts.signals import Handler
+from leto_sim.hosts.stall_sites import ADAPTERS
 
 _UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
 
@@ -63,6 +65,10 @@ def _kill(process: Process, pid: int, signal_number: int) -> None:
         process.reject("a signal for another process")
     if signal_number:
         process.signals.raise_signal(signal_number)
+
+
+def _interrupt_main(process: Process, signal_number: int = signal.SIGINT) -> None:
+    process.signals.send(signal_number)
 
 
 def _get_handler(process: Process, signal_number: int) -> Handler:
@@ -99,6 +105,21 @@ def _wait_for_signal(process: Process) -> None:
 def _ask_real_system(_process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
     """Implement a query about the machine, for which the standard library starts a subprocess."""
     return call_real(real, *arguments, **options)
+
+
+def _collect(process: Process, real: Function, generation: int = 2) -> Any:  # noqa: ARG001
+    """Implement `gc.collect`. The heap is shared, so this would also finalize others' objects."""
+    kernel = process.kernel if not process.has_ended else None
+    if kernel is None or package_of(system_caller()) == ADAPTERS:
+        return 0
+    if sum(one.modules is not None for one in kernel.processes) > 1:
+        kernel.notices["collect"] = (
+            "gc.collect() frees nothing once a second program has started, because all programs"
+            " share Python's heap"
+        )
+        return 0
+    kernel.collection_count += 1
+    return real(0 if kernel.collection_count == 1 else 2)  # at first, the run's objects are young
 
 
 def _register_at_exit(
@@ -180,10 +201,11 @@ FAKES: Final = [
         atexit, {"register": _register_at_exit, "unregister": _unregister_at_exit}, needs_disk=True
     ),
     *fakes_of(sys, {"setswitchinterval": do_nothing}, needs_disk=True),
+    Fake(_thread.interrupt_main, _interrupt_main),
+    *wrappers_of(gc, {"collect": _collect}, needs_disk=True),
     *fakes_of(
         gc,
-        {"collect": lambda _process, generation=2: 0}  # noqa: ARG005 - the name is Python's
-        | dict.fromkeys(("enable", "freeze", "set_threshold", "unfreeze"), do_nothing),
+        dict.fromkeys(("enable", "freeze", "set_threshold", "unfreeze"), do_nothing),
         needs_disk=True,
     ),
     *fakes_of(

@@ -4,9 +4,11 @@ import asyncio
 import logging
 import socketserver
 import sys
-from collections.abc import Generator
+import threading
+from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 from leto_sim.hosts.fakes.fake import Fake, Function, fake_method
@@ -54,10 +56,18 @@ def _read_outcome(
         process.unread_errors.pop(id(future), None)
 
 
+def _on_thread_error(previous: Callable[[Any], object], arguments: Any) -> None:
+    """Be `threading.excepthook`. A program's own hook may pass an error on to this one."""
+    if process := current_process():
+        process.end_with_thread_error(arguments.exc_value)
+    else:
+        previous(arguments)
+
+
 @contextmanager
 def report_unraisable_errors() -> Generator[None]:
-    """Report the exceptions of finalizers and weak reference callbacks, within the block."""
-    previous = sys.unraisablehook
+    """Report the exceptions of threads, finalizers and weak references' callbacks, in the block."""
+    previous, thread_hook = sys.unraisablehook, threading.excepthook
 
     def hook(unraisable: Any) -> None:
         process = current_process()
@@ -66,11 +76,11 @@ def report_unraisable_errors() -> Generator[None]:
         else:
             process.on_unhandled_error(unraisable.exc_value)
 
-    sys.unraisablehook = hook
+    sys.unraisablehook, threading.excepthook = hook, partial(_on_thread_error, thread_hook)
     try:
         yield
     finally:
-        sys.unraisablehook = previous
+        sys.unraisablehook, threading.excepthook = previous, thread_hook
 
 
 FAKES: Final[list[Fake]] = []

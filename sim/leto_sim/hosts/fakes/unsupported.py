@@ -10,10 +10,11 @@ from functools import partial
 from importlib import import_module
 from importlib.abc import MetaPathFinder
 from types import BuiltinMethodType
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from leto_sim.hosts.errors import OutsideTheWorld
 from leto_sim.hosts.fakes.fake import Fake, Function, fake_method, fakes_of, rejecting, wrappers_of
+from leto_sim.hosts.frames import system_caller
 from leto_sim.hosts.isolation.marshalling import (
     is_extension,
     is_stdlib_module,
@@ -22,6 +23,10 @@ from leto_sim.hosts.process import Process, current_process
 
 _SUBPROCESS: Final = "another process; start each process from the test, with Host.spawn"
 _RAW_THREAD: Final = "a thread from _thread; use threading.Thread"
+_STORED_START: Final = (
+    "the method `start` of a thread, which was stored before the run; store the thread itself, or"
+    " pass fresh_fixtures=True if a fixture has stored the method"
+)
 _REAL_SOCKET: Final = "a real socket, created before the run; create it in the program"
 REJECTED_EVENTS: Final = {
     **dict.fromkeys(("_thread.start_joinable_thread", "_thread.start_new_thread"), _RAW_THREAD),
@@ -50,6 +55,14 @@ _PACKAGES: Final = {
     "zmq": "use sockets or asyncio",
 }
 """Packages whose C code uses sockets, threads or syncs, which no audit event would reveal."""
+
+
+def reject_event(process: Process, event: str) -> NoReturn:
+    """Fail the run because of one of the `REJECTED_EVENTS`."""
+    is_stored = (
+        event.startswith("_thread.") and system_caller().f_code.co_qualname == "Thread.start"
+    )
+    process.reject(_STORED_START if is_stored else REJECTED_EVENTS[event])
 
 
 def _flush_map(process: Process, real_flush: Function, *arguments: object) -> object:
@@ -121,7 +134,10 @@ def block_unsupported_packages() -> Generator[None]:
 
 FAKES: Final = [
     *_dbm_fakes(),
-    Fake(_thread.start_new_thread, rejecting(_RAW_THREAD)),  # no audit event before Python 3.12
+    Fake(  # it has no audit event before Python 3.12
+        _thread.start_new_thread,
+        lambda process, *_arguments: reject_event(process, "_thread.start_new_thread"),
+    ),
     # `multiprocessing` calls this directly, and it has no audit event.
     *fakes_of(sys.modules.get("_posixsubprocess"), {"fork_exec": rejecting(_SUBPROCESS)}),
     *fakes_of(
