@@ -20,6 +20,9 @@ All hosts wait while the holder catches up, so a node that lags gets no place in
 reply to its `wait` is then a string instead of an integer, and says how many versions it lacks.
 From then until it has caught up, the node adds `lagged` to its `wait`, and gets a lower limit.
 
+A new leader has an empty queue, so the holder adds `held` to its `wait`. For a moment after the
+first `wait` of a term, the leader grants the lock to no other node. Older releases ignore the flag.
+
 A node that is overloaded (see `lag`) would never catch up in this way, so it keeps its place. The
 leader recognizes it by the last arguments of `wait`: `applied`, the node's id, and the number of
 bytes that it has applied. A node leaves them out if its disk alone would keep it from catching up.
@@ -33,7 +36,7 @@ from typing import Any, Final, TypeAlias
 
 import attrs
 
-from leto.resp import Reply, Request
+from leto.resp import ErrorReply, Reply, Request
 from leto_adapters.database.node.lag import OverloadDetector, Progress, RecentVersions
 from leto_adapters.replicated.node import ReplicatedNode
 
@@ -41,12 +44,14 @@ COMMAND: Final = b"WRITELOCK"
 _WAIT: Final = b"wait"
 _DROP: Final = b"drop"
 _HOLDER: Final = b"holder"
+_HELD: Final = b"held"
 _LAGGED: Final = b"lagged"
 _APPLIED: Final = b"applied"
 _HOLDER_TIMEOUT_S: Final = 0.5
 _SILENCE_S: Final = 2.0
 _REPEAT_S: Final = 0.5
 _POLL_S: Final = 0.05  # how soon a request follows a new leader
+_GRACE_PERIOD_S: Final = 3 * _POLL_S  # how long a new leader waits for the holder's request
 _LAG_MAX_S: Final = 4.0  # by default, the other writers give up after five seconds
 # The lag of a slow disk swings between one sync and two. With a single limit, its node would get
 # the lock again and again, and lose it each time before it could commit.
@@ -88,6 +93,8 @@ class LockQueue:
         self._loop = asyncio.get_running_loop()
         self._places: dict[bytes, _Place] = {}  # the first owner holds the lock
         self._reported_number = 0  # a follower may apply a commit before the leader does
+        self._term = 0  # of the last `wait`
+        self._grace_period: asyncio.TimerHandle | None = None  # in which the holder may return
 
     def on_request(self, request: Request, on_reply: ReplyCallback) -> None:
         """Serve a request that starts with `COMMAND`."""
@@ -112,6 +119,9 @@ class LockQueue:
         self._drop(version_id)
 
     def _on_wait(self, owner: bytes, arguments: Request, on_reply: ReplyCallback) -> None:
+        if (term := self._node.status.current_term) != self._term:
+            self._term = term
+            self._begin_grace_period()
         if not arguments[1:]:  # an older release, whose lag is unknown
             self._enqueue(owner, arguments[0] if arguments else b"a process of Leto 0.4", on_reply)
             return
@@ -126,6 +136,22 @@ class LockQueue:
             on_reply(None)
         else:
             self._enqueue(owner, arguments[0], on_reply)
+            if self._grace_period is not None and _HELD in arguments[2:]:
+                self._places = {owner: self._places[owner]} | self._places
+                self._end_grace_period()
+
+    def _begin_grace_period(self) -> None:
+        if self._grace_period is not None:
+            self._grace_period.cancel()
+            self._grace_period = None
+        if len(self._node.members) > 1:
+            self._grace_period = self._loop.call_later(_GRACE_PERIOD_S, self._end_grace_period)
+
+    def _end_grace_period(self) -> None:
+        assert self._grace_period is not None, "it ends only once"
+        self._grace_period.cancel()
+        self._grace_period = None
+        self._grant()
 
     def _detect_overload(self, flags: Request) -> bool:
         """Take a lagging node's report, and return whether the others must wait for that node."""
@@ -152,6 +178,8 @@ class LockQueue:
             self._grant()
 
     def _grant(self) -> None:
+        if self._grace_period is not None:
+            return
         first = next(iter(self._places.values()), None)
         if first is not None and (on_granted := first.on_granted) is not None:
             first.on_granted, number = None, max(self._version_number(), self._reported_number)
@@ -215,13 +243,17 @@ class LockRequest:
         self._client = client
         self._loop = asyncio.get_running_loop()
         self.granted: asyncio.Future[int] = self._loop.create_future()
-        self._leader: str | None = None
+        self._leader: tuple[str | None, int] | None = None  # its address and its term
         self._repeat_at = 0.0
         self._applied_index, self._progressed_at = 0, self._loop.time()
         self._poll()
 
+    @property
+    def _is_held(self) -> bool:
+        return self.granted.done() and not self.is_revoked
+
     def _poll(self) -> None:
-        leader, now = self._node.leader_address, self._loop.time()
+        leader, now = (self._node.leader_address, self._node.status.current_term), self._loop.time()
         if not self._detect_hung_holder(now) and (leader != self._leader or now >= self._repeat_at):
             self._leader, self._repeat_at = leader, now + _REPEAT_S
             self._send(_WAIT, self._client.encode(), *self._describe_progress())
@@ -230,6 +262,8 @@ class LockRequest:
     def _describe_progress(self) -> list[bytes]:
         progress, status = self._progress, self._node.status
         arguments = [b"%d" % progress.version_number()]
+        if self._is_held:
+            arguments.append(_HELD)
         if progress.has_lagged:
             arguments.append(_LAGGED)
         if status.slow_write_us < _SYNC_MAX_US:
@@ -258,6 +292,8 @@ class LockRequest:
         elif isinstance(reply, bytes):
             self.is_revoked = self.granted.done()
             self._progress.on_lagging(int(reply))
+        elif isinstance(reply, ErrorReply) and self._is_held:
+            self._repeat_at = 0.0  # a leader that is not ready yet may be so in a moment
 
     def rename(self, client: str) -> None:
         """Describe the client differently, from the next poll on."""
