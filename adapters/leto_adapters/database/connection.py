@@ -189,8 +189,14 @@ class Connection(sqlite3.Connection):
                 self._call(_READ, cursor.execute, "begin")
         self._leto_abort = None
 
-    def _expects_write(self, kind: StatementKind) -> bool:
-        """Return whether a statement that does not just read will write the replicated database."""
+    def _prepare_for(self, kind: StatementKind) -> bool:
+        """Prepare for an unusual read or a write; return whether it needs the write lock first."""
+        if kind is StatementKind.MAY_WRITE:
+            return False
+        if kind is StatementKind.READS_PAGE_SIZE:
+            with closing(sqlite3.Cursor(self)) as cursor:  # SQLite could read no header at first
+                self._call(_READ, lambda: cursor.execute("pragma schema_version").fetchall())
+            return False
         if kind is StatementKind.ADDS_DATABASE:
             self._leto_has_other_databases = True
         return kind is StatementKind.LOCKS or not self._leto_has_other_databases
@@ -476,7 +482,7 @@ class Cursor(sqlite3.Cursor):
                 connection._finish_cursors()
         self._leto_rows = self._leto_error = None
         kind = classify(sql[:START_LENGTH]) if isinstance(sql, str) else _READS  # type: ignore[redundant-expr]  # `sqlite3` reports it
-        if kind is not _READS and connection._expects_write(kind):
+        if kind is not _READS and connection._prepare_for(kind):
             speculates = (
                 may_speculate and kind is StatementKind.CHANGES_ROWS and self._can_speculate(sql)
             )

@@ -11,6 +11,7 @@ import inspect
 import sqlite3
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
 from sqlalchemy import URL, Engine, util
@@ -31,6 +32,11 @@ _OPTION_TYPES: Final[dict[str, Any]] = {
     "isolation_level": str,
 }
 _ROWS_PER_FETCH: Final = 64  # as in `aiosqlite.connect`
+
+
+def _directory_of(url: URL) -> str:
+    """Return an absolute path, because the pool may connect after a change of directory."""
+    return str(Path(str(url.database)).absolute())
 
 
 def _connect_arguments(engine: Engine) -> dict[str, Any]:
@@ -60,7 +66,7 @@ class _Replicated(SQLiteDialect_pysqlite):
                 options[name] = _OPTION_TYPES[name](",".join(values))
             except ValueError as error:
                 raise ArgumentError(f"{name} in the URL is invalid: {error}") from None
-        return [str(url.database)], options
+        return [_directory_of(url)], options
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
@@ -69,7 +75,7 @@ class _Replicated(SQLiteDialect_pysqlite):
         if arguments.get("address") and any(map(arguments.get, ("secret", "secret_file", "tls"))):
             node_arguments = {name: arguments[name] for name in NODE_ARGUMENTS & arguments.keys()}
             with suppress(InvalidSettings):  # the first connection raises it
-                start_node(str(engine.url.database), **node_arguments)
+                start_node(_directory_of(engine.url), **node_arguments)
 
     def do_commit(self, dbapi_connection: Any) -> None:  # noqa: ANN401
         """End a transaction whose commit has failed, or the pool would pass it to another user.

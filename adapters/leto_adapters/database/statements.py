@@ -25,6 +25,11 @@ _WRITE: Final = re.compile(
     r"|vacuum(?!.*\binto\b))\b",
     _FLAGS,
 )
+# Libraries run these at each start, and they then change nothing.
+_CONDITIONAL_WRITE: Final = re.compile(
+    rf"{_SPACE}(?:create|drop)\s+(?:\w+\s+){{1,2}}if\s+(?:not\s+)?exists\b", _FLAGS
+)
+_PAGE_SIZE_QUERY: Final = re.compile(rf"{_SPACE}pragma\s+(?:main\.)?page_size[\s;]*$", _FLAGS)
 _NAME: Final = r"""(?:\w++|"[^"]*"|'[^']*'|`[^`]*`|\[[^]]*])"""
 _CONTROL: Final = re.compile(
     rf"(?:{_SPACE};)*{_SPACE}(?:(?P<BEGIN>begin)|(?P<COMMIT>commit|end)"
@@ -50,6 +55,8 @@ class StatementKind(Enum):
     """The apparent effect of a statement."""
 
     READS = auto()
+    READS_PAGE_SIZE = auto()  # which SQLite reports without a look at the file
+    MAY_WRITE = auto()  # but usually does not
     WRITES = auto()  # any of the connection's databases
     CHANGES_ROWS = auto()  # likewise, and certainly begins no transaction
     LOCKS = auto()  # all of them
@@ -65,6 +72,10 @@ def classify(start_of_sql: str) -> StatementKind:
         return StatementKind.CHANGES_ROWS
     if _LOCK.match(start_of_sql):
         return StatementKind.LOCKS
+    if _CONDITIONAL_WRITE.match(start_of_sql):
+        return StatementKind.MAY_WRITE
+    if _PAGE_SIZE_QUERY.match(start_of_sql):
+        return StatementKind.READS_PAGE_SIZE
     return StatementKind.WRITES if _WRITE.match(start_of_sql) else StatementKind.READS
 
 

@@ -79,6 +79,10 @@ class DatabaseWrapper(base.DatabaseWrapper):
     ops_class = DatabaseOperations
     is_in_request = False
 
+    def __init__(self, settings_dict: dict[str, Any], *arguments: Any, **keywords: Any) -> None:  # noqa: ANN401 - Django's
+        _default_to_tests_in_memory(settings_dict)
+        super().__init__(settings_dict, *arguments, **keywords)
+
     def get_connection_params(self) -> dict[str, Any]:
         parameters: dict[str, Any] = super().get_connection_params()
         self.transaction_mode: str = self.transaction_mode or "IMMEDIATE"
@@ -138,6 +142,18 @@ class DatabaseWrapper(base.DatabaseWrapper):
         self.is_in_request = is_in_request
         if hasattr(self.connection, "share_read_barrier"):
             self.connection.share_read_barrier(is_in_request)
+
+
+def _default_to_tests_in_memory(settings: dict[str, Any]) -> None:
+    """Spell out Django's default for SQLite, which pytest-django knows only for Django's `ENGINE`.
+
+    With `pytest -n`, it derives a name such as `test_/var/lib/shop_gw0` for any other engine, and
+    it may have done so before this backend was loaded.
+    """
+    test_settings, directory = settings.setdefault("TEST", {}), str(settings.get("NAME"))
+    name = str(test_settings.get("NAME") or "")
+    if not name or ("/" in directory and name.startswith(f"test_{directory}_")):
+        test_settings["NAME"] = ":memory:"
 
 
 def _is_ordinary(settings: dict[str, Any]) -> bool:
