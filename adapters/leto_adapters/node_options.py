@@ -163,6 +163,9 @@ class NodeArguments(NodeKeywords, total=False):
     starts once all of them run. Without peers, the node is a cluster of one."""
     name: str | None
     """The node's name. By default, it is derived from its first address."""
+    forget: str | Sequence[str] | None
+    """`"secret"`, `"tls"` or both, to remove them on purpose. Otherwise, a node that has run with a
+    secret or with TLS does not start without them."""
 
 
 NODE_ARGUMENTS: Final = frozenset(NodeArguments.__annotations__)

@@ -25,6 +25,7 @@ _ARGUMENTS: Final = {
     "address": ("HOST:PORT", "where the node listens for its peers"),
     "peers": ("HOST:PORT,...", "the addresses of the other nodes, or of all"),
     "name": ("NAME", "the node's name (default: made from its first address)"),
+    "forget": ("secret,tls", "start without the secret or the TLS that the node had"),
     **{
         field.name: (field.metadata["type"].placeholder, field.metadata["summary"])
         for field in attrs.fields(NodeOptions)

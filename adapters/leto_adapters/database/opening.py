@@ -61,7 +61,7 @@ def connect(
             recent writes of other hosts.
         factory: A subclass of `sqlite3.Connection`, as in `sqlite3.connect`.
         **arguments: Those of `start_node`, and other keyword arguments of `sqlite3.connect`. A
-            process that passes no address uses the node that another one runs, if that has one.
+            process that lacks the node's address, secret or TLS uses it, but never starts it.
 
     Returns:
         A `sqlite3.Connection`.

@@ -39,7 +39,7 @@ class ProcessClient:
         self.is_started = False
         self._settings = settings
         self._encoded_settings = settings.encode()  # now, because it depends on `os.getcwd`
-        self._key = settings.user_key()
+        self._key = self._key_as_host = settings.user_key()
         self._on_node_gone = on_node_gone
         self._user_lock: users.FileLock | None = None
         self._watcher: _Watcher | None = None
@@ -58,9 +58,7 @@ class ProcessClient:
             tls.on_reload.append(self._reload_certificates)
         self.is_started = True
         try:
-            if self._user_lock is None or not self._user_lock.is_held:
-                self._release_user_lock()
-                self._user_lock = users.FileLock(directory, self._key.file_name, fcntl.LOCK_SH)
+            self._take_user_lock()
             if time.monotonic() >= self._next_launch_at:
                 self._launch_unless_running()
                 self._failure = None
@@ -73,6 +71,18 @@ class ProcessClient:
         except OSError as error:
             self._failure = f"cannot use the data directory {directory}: {error.strerror or error}"
         self.watch()
+
+    def _take_user_lock(self) -> None:
+        """Lock this user's file. The node makes no way for a user that could not start it."""
+        key, lock = self._key_as_host, self._user_lock
+        if not self._settings.can_host:
+            key = key._replace(has_address=False)
+        if key != self._key or lock is None or not lock.is_held:
+            if lock is not None and not lock.is_held:  # the new one may get the same descriptor
+                self._release_user_lock()
+            lock = users.FileLock(self._settings.directory, key.file_name, fcntl.LOCK_SH)
+            self._release_user_lock()
+            self._key, self._user_lock = key, lock
 
     def _launch_unless_running(self) -> None:
         directory = self._settings.directory
@@ -156,8 +166,8 @@ class ProcessClient:
         key = users.UserKey(*report["key"])
         if key == self._key or report["is_stopping"] or self._has_warned:
             return
-        expects_own_settings = not (self._settings.is_only_directory or report["is_command"])
-        if key.release != self._key.release or expects_own_settings:
+        accepts_any_settings = self._settings.is_only_directory or not self._settings.can_host
+        if key.release != self._key.release or not (accepts_any_settings or report["is_command"]):
             self._has_warned = True
             difference = "other settings" if key.release == self._key.release else "another release"
             logs.log(

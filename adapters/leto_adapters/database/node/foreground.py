@@ -26,8 +26,8 @@ def run_in_foreground(settings: NodeSettings) -> None:
         Failed: The node cannot run.
     """
     directory = settings.directory
-    if not settings.can_host:
-        raise Failed(f"the node in {directory} has an address: pass it with --address")
+    if omission := settings.describe_omission():
+        raise Failed(f"cannot run the node in {directory}, because this command {omission}")
     owner = find_other_owner(directory)
     try:
         prepare_process(settings, owner)

@@ -77,10 +77,10 @@ class Host:
             return ReplyType.REJECTED, f"this host's node cannot run: {failure}"
         if wait_reason:
             reason = f"the node in {self.directory} does not serve yet: {wait_reason}"
-        elif self.settings.can_host:
-            reason = f"the node in {self.directory} is still starting"
+        elif omission := self.settings.describe_omission():
+            reason = f"no process runs the node in {self.directory}, and this one {omission}"
         else:
-            reason = f"no process runs the node in {self.directory}, and this one has no address="
+            reason = f"the node in {self.directory} is still starting"
         return ReplyType.UNAVAILABLE, reason
 
 
@@ -107,8 +107,10 @@ class Hosts:
     def start(self, settings: NodeSettings) -> Host:
         """Return the host for a directory, and start it unless it runs.
 
+        A running host keeps the options that `settings` omit, and restarts if they add others.
+
         Raises:
-            InvalidSettings: The settings are invalid, or differ from those of the running host.
+            InvalidSettings: The settings are invalid, or contradict those of the running host.
         """
         with self.lock:
             host = self._hosts.get(settings.directory)
@@ -119,10 +121,11 @@ class Hosts:
                     host = self._hosts.setdefault(settings.directory, Host(settings, self))
                 else:
                     host.configure(settings)
-            elif settings.is_satisfied_by(host.settings):
+            elif (combined := settings.added_to(host.settings)) is host.settings:
                 if not is_inherited:
                     return host
-            elif is_inherited:
+            elif combined is not None or is_inherited:
+                settings = combined or settings
                 settings.validate()
                 host.stop()
                 host.configure(settings)

@@ -1,0 +1,105 @@
+"""Programs that name a node with only some of its options."""
+
+import pytest
+
+from leto.server.settings import InvalidSettings
+from leto_adapters.commands import certs, database
+from leto_adapters.database import Unavailable, start_node
+from leto_adapters.errors import Failed
+from leto_adapters.network.certificates import Tls
+from tests.leto_adapters.database.conftest import values
+from tests.support.certificates import files_in
+from tests.support.database_processes import info_of, is_free
+
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("in_threads")]
+
+CREATE = "create table t as select 7 v"
+
+
+@pytest.fixture
+def host(new_cluster):
+    cluster = new_cluster(1)
+    [cluster.directory], [cluster.address] = cluster.directories, cluster.addresses
+    return cluster
+
+
+@pytest.fixture
+def tls(tmp_path):
+    certs.create_certificates(tmp_path / "certs", [])
+    return Tls(files_in(tmp_path / "certs"))
+
+
+def demands_secret(host):
+    try:
+        info_of(host.address, None)
+    except Failed:
+        return bool(info_of(host.address))
+    return False
+
+
+@pytest.mark.parametrize("secrets", [("s3cret", None), ("s3cret", ""), (None, "s3cret")])
+def test_the_node_has_the_options_of_all_connections_of_a_process(host, secrets):
+    db = host.start(secret=secrets[0], priority=5).connect()
+    db.execute(CREATE)
+
+    host.start(secret=secrets[1])
+
+    assert [7] == values(db)
+    assert demands_secret(host)
+    assert "priority=5" in info_of(host.address)["member0"]
+
+
+@pytest.mark.parametrize(
+    "options", [{"secret": "other"}, {"secret": None, "secret_file": "file"}, {"repair": True}]
+)
+def test_a_process_cannot_contradict_its_own_settings(host, options):
+    host.start(repair=False)
+
+    with pytest.raises(InvalidSettings, match="other settings"):
+        host.start(**options)
+
+
+@pytest.mark.parametrize("secret", [None, ""])
+def test_a_node_that_had_a_secret_does_not_start_without_it(host, secret):
+    host.start().connect().execute(CREATE)
+    host.close()
+
+    with pytest.raises(Unavailable, match=r"has no secret.* pass forget=secret"):
+        values(host.start(secret=secret).connect(cluster_timeout=0.2))
+
+    assert is_free(host.directory, host.address)
+    assert [7] == values(host.start().connect())
+
+
+def test_tls_is_added_to_a_running_node_and_is_then_remembered(host, tls, capsys, monkeypatch):
+    host.start().start(tls=tls).connect().execute(CREATE)
+    host.close()
+    monkeypatch.setenv("LETO_SECRET", "s3cret")
+
+    with pytest.raises(Unavailable, match=r"has no TLS.* pass forget=tls"):
+        values(host.start(forget="secret").connect(cluster_timeout=0.2))
+    assert 1 == database.main([str(host.directory), "--address", host.address])
+    assert "--forget tls" in capsys.readouterr().err
+
+
+def test_a_secret_is_removed_on_purpose_and_stays_removed(host):
+    host.start().connect().execute(CREATE)
+
+    for options in ({"forget": "secret"}, {}):
+        host.close()
+        assert [7] == values(host.start(secret=None, **options).connect())
+        assert not demands_secret(host)
+
+
+def test_an_omitted_secret_optional_returns_to_its_default(host):
+    host.start(secret_optional=True).connect().execute(CREATE)
+    host.close()
+
+    assert [7] == values(host.start().connect())
+    assert demands_secret(host)
+
+
+@pytest.mark.parametrize("value", ["password", True])
+def test_only_the_secret_and_tls_can_be_forgotten(directory, value):
+    with pytest.raises(InvalidSettings, match=r"^forget=.*'secret', 'tls' or both"):
+        start_node(directory, forget=value)
