@@ -91,6 +91,8 @@ class DatabaseFile:
         self._retries_as_writer = False
         self._cached_id: bytes | None = None  # the version whose pages SQLite has in its cache
         self._cached_counter = b""
+        self._has_old_store = False
+        link.host.add_store_reader(self)
 
     @property
     def is_locked(self) -> bool:
@@ -273,6 +275,9 @@ class DatabaseFile:
         transaction.overlay.clear()
         if level == UNLOCKED:
             self.snapshot.end()
+            if self._has_old_store:
+                self._has_old_store = False
+                self.snapshot.close()
 
     # --- reading and writing -------------------------------------------------------------
 
@@ -446,6 +451,20 @@ class DatabaseFile:
     def _follow_store(self, state: NodeState) -> None:
         if state.store_name != self._store_file.name:
             self._store_file = self._directory / MACHINE_DIRECTORY / state.store_name
+            self._link.host.on_store_seen(state.store_name)
+
+    def close_other_store(self, current_name: str) -> None:
+        """Close a store that the node has deleted, now or after the transaction; in any thread."""
+        snapshot = self.snapshot
+        if snapshot.store_name in {None, current_name}:
+            return
+        self._has_old_store = True
+        if snapshot.lock.acquire(blocking=False):
+            try:
+                if snapshot.head is None and not self.is_locked:
+                    snapshot.close()
+            finally:
+                snapshot.lock.release()
 
     # --- the end -------------------------------------------------------------------------
 

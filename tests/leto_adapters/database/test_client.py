@@ -25,7 +25,7 @@ def test_a_user_without_an_address_leaves_the_start_to_one_that_can_replicate(
     monkeypatch.setattr(client, "control", mock.MagicMock())
     monkeypatch.setattr(client.ProcessClient, "watch", lambda _: None)
     settings = mock.Mock(directory=tmp_path, tls=None, can_host=True, user_key=lambda: own_key)
-    user = client.ProcessClient(settings, on_node_gone=mock.Mock())
+    user = client.ProcessClient(settings, on_node_gone=mock.Mock(), on_store_seen=mock.Mock())
 
     with closing(FileLock(tmp_path, other_key.file_name, fcntl.LOCK_SH)):
         user.start()

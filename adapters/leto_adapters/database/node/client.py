@@ -33,14 +33,22 @@ class ProcessClient:
     Args:
         settings: The settings with which it would start the node.
         on_node_gone: Called from a thread, again and again, while the node has no process.
+        on_store_seen: Called with the name of the node's store, soon after each change of it.
     """
 
-    def __init__(self, settings: NodeSettings, on_node_gone: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        on_node_gone: Callable[[], None],
+        on_store_seen: Callable[[str], None],
+    ) -> None:
         self.is_started = False
         self._settings = settings
         self._encoded_settings = settings.encode()  # now, because it depends on `os.getcwd`
         self._key = self._key_as_host = settings.user_key()
         self._on_node_gone = on_node_gone
+        self._on_store_seen = on_store_seen
+        self._store_name = ""
         self._user_lock: users.FileLock | None = None
         self._watcher: _Watcher | None = None
         self._failure: str | None = None
@@ -151,12 +159,16 @@ class ProcessClient:
 
     def send(self, request: Request, since: float = 0) -> socket.socket | None:
         """Send a request; `since` is the time since which this process has waited for records."""
-        return control.send(self._settings.directory, request, key=self._key, since=since)
+        fields = {"key": self._key, "since": since, "store_name": self._store_name}
+        return control.send(self._settings.directory, request, **fields)
 
     def receive(self, connection: socket.socket | None, timeout_s: float | None) -> Report | None:
         """Return the reply to a request, if there is one, and log what it has to tell."""
         report = None if connection is None else control.receive(connection, timeout_s)
         if report is not None:
+            if store_name := report.get("store_name"):
+                self._store_name = store_name
+                self._on_store_seen(store_name)
             self._warn_if_node_differs(report)
             for record in report["records"]:
                 control.log_record(record)

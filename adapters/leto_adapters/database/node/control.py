@@ -11,7 +11,7 @@ import logging
 import socket
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, Final, TypedDict
+from typing import Any, Final, NotRequired, TypedDict
 
 from leto_adapters.database.node.owners import give_to_owner
 from leto_adapters.database.node.users import FOLDER
@@ -26,7 +26,7 @@ class Request(StrEnum):
     """The types of requests."""
 
     STATUS = "status"
-    LOGS = "logs"  # the reply waits until there are log records
+    LOGS = "logs"  # the reply waits until there are log records, or the node has another store
     RELOAD = "reload"  # read the certificates and the secrets again
     LEAVE = "leave"  # if the node now has no user, the reply waits until it has stopped
 
@@ -41,6 +41,7 @@ class Report(TypedDict):
     is_stopping: bool
     failure: str | None
     wait_reason: str
+    store_name: NotRequired[str]  # since release 0.9; empty while the node does not serve
     records: list[dict[str, Any]]
 
 

@@ -1,12 +1,13 @@
 """The nodes that this process uses, and the choice between a process and a thread for each."""
 
 import atexit
+import itertools
 import os
 import sys
 import threading
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
 from leto.server.settings import InvalidSettings
@@ -19,6 +20,13 @@ from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.node.thread import NodeThread
 
 
+class StoreReader(Protocol):
+    """A connection, which keeps a store open even while it is idle."""
+
+    def close_other_store(self, current_name: str) -> None:
+        """Close the store as soon as possible, unless it has this name."""
+
+
 class Host:
     """This process's part in running the node of one directory."""
 
@@ -28,14 +36,18 @@ class Host:
     def __init__(self, settings: NodeSettings, hosts: "Hosts") -> None:
         self.directory = settings.directory
         self._hosts = hosts
+        self._store_name = ""
+        self._store_readers = WeakValueDictionary[int, StoreReader]()
+        self._reader_numbers = itertools.count()
         self.configure(settings)
 
     def configure(self, settings: NodeSettings) -> None:
         """Use these settings from the next start on. The host must not be started."""
         self.settings = settings
-        self.node = (
-            NodeThread(settings, self) if needs_thread() else ProcessClient(settings, self._restart)
-        )
+        if needs_thread():
+            self.node = NodeThread(settings, self)
+        else:
+            self.node = ProcessClient(settings, self._restart, self.on_store_seen)
 
     def start(self) -> None:
         """Use the node, and start it unless it runs."""
@@ -69,6 +81,18 @@ class Host:
         with self._hosts.lock:
             self.node.stop()
             self._hosts.in_use.pop(self.directory, None)
+
+    def add_store_reader(self, reader: StoreReader) -> None:
+        """Tell a connection of each new store, for as long as it exists."""
+        self._store_readers[next(self._reader_numbers)] = reader
+
+    def on_store_seen(self, name: str) -> None:
+        """Note the node's store. The disk space of an older one returns once nobody has it open."""
+        if name != self._store_name:
+            self._store_name = name
+            for reference in self._store_readers.valuerefs():
+                if (reader := reference()) is not None:
+                    reader.close_other_store(name)
 
     def explain_absence(self) -> tuple[ReplyType, str]:
         """Return the reply for a request that has found no node."""

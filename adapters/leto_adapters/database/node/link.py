@@ -57,7 +57,7 @@ class Link:
     def __init__(
         self, host: Host, timeout_s: float, lock_timeout_s: float, idle_limit_s: float | None
     ) -> None:
-        self._host = host
+        self.host = host
         self._timeout_s = timeout_s
         self.lock_timeout_s = lock_timeout_s
         self._idle_limit_s = idle_limit_s
@@ -156,7 +156,7 @@ class Link:
     ) -> tuple[ReplyType, bytes]:
         """Send a request once, and return its reply, or one that describes what went wrong."""
         if self._socket is None and not self._connect():
-            reply_type, reason = self._host.explain_absence()
+            reply_type, reason = self.host.explain_absence()
             return reply_type, reason.encode(errors="replace")
         assert self._socket is not None, "it has just connected"
         remaining_s = max(deadline - time.monotonic(), _RETRY_S)
@@ -176,19 +176,19 @@ class Link:
             raise
 
     def _connect(self) -> bool:
-        self._host.start()
+        self.host.start()
         connection = socket.socket(socket.AF_UNIX)
         try:
             with suppress(FileNotFoundError, ConnectionError, BlockingIOError, TimeoutError):
-                with socket_path(self._host.directory, SOCKET_NAME) as path:
+                with socket_path(self.host.directory, SOCKET_NAME) as path:
                     connection.settimeout(_GRACE_S)
                     connection.connect(path)
                 self._socket = connection
         except OSError as error:
             reason = os.strerror(error.errno) if error.errno else error
             raise Unavailable(
-                f"cannot reach the node in {self._host.directory}: {reason}"
-                f"{describe_wrong_owner(self._host.directory)}"
+                f"cannot reach the node in {self.host.directory}: {reason}"
+                f"{describe_wrong_owner(self.host.directory)}"
             ) from None
         finally:
             if self._socket is None:

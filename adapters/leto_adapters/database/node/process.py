@@ -56,6 +56,7 @@ class NodeProcess:
         self._users = users.UserMonitor(settings.directory)
         # The requests that wait for a reply. The one with the lowest rank gets the log records.
         self._ranks: dict[asyncio.StreamWriter, tuple[bool, float]] = {}
+        self._known_stores: dict[asyncio.StreamWriter, str] = {}  # of the requests for `LOGS`
 
     async def serve(
         self, listener: socket.socket, run: Callable[[NodeRunner], Coroutine[None, None, object]]
@@ -73,12 +74,19 @@ class NodeProcess:
                 await asyncio.wait([task], timeout=_POLL_INTERVAL_S)
                 if self.log_handler.records and self._ranks and not self._is_stopping:
                     self._reply(min(self._ranks, key=self._ranks.__getitem__), has_records=True)
+                self._announce_store()
             self._is_stopping = True
             for writer in sorted(self._ranks, key=self._ranks.__getitem__):
                 self._reply(writer, has_records=True)
                 with suppress(OSError):
                     await asyncio.wait_for(writer.wait_closed(), _FLUSH_TIMEOUT_S)
         return None if task.cancelled() else task.result()
+
+    def _announce_store(self) -> None:
+        """Wake the users that may have an older store open."""
+        if store_name := self._runner.store_name:
+            for writer in [each for each, name in self._known_stores.items() if name != store_name]:
+                self._reply(writer, has_records=False)
 
     def is_needed(self) -> bool:
         """Return whether the node has users, and need not make way for another."""
@@ -111,14 +119,18 @@ class NodeProcess:
             if request == Request.LOGS or (request == Request.LEAVE and self._is_stopping):
                 # Prefer the web server to an interactive shell.
                 self._ranks[writer] = (fields["key"] != list(self._key), fields["since"])
+                if request == Request.LOGS and "store_name" in fields:
+                    self._known_stores[writer] = fields["store_name"]
                 await reader.read()
             else:
                 self._reply(writer, has_records=False)
+        self._known_stores.pop(writer, None)
         if self._ranks.pop(writer, None) is not None:
             self._stop_unless_needed()
 
     def _reply(self, writer: asyncio.StreamWriter, *, has_records: bool) -> None:
         self._ranks.pop(writer, None)
+        self._known_stores.pop(writer, None)
         if writer.is_closing():  # uvloop would raise, and the records would be lost
             return
         records = self.log_handler.records
@@ -130,6 +142,7 @@ class NodeProcess:
             is_stopping=self._is_stopping,
             failure=None if self._is_stopping else self._runner.failure,
             wait_reason=self._runner.wait_reason,
+            store_name=self._runner.store_name,
             records=[records.popleft() for _ in range(len(records))] if has_records else [],
         )
         writer.write(json.dumps(report).encode())

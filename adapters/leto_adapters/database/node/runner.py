@@ -33,6 +33,7 @@ class NodeRunner:
         self._settings = settings
         self._has_own_process = has_own_process
         self._machine: PageMachine | None = None
+        self._service: Service | None = None
         self._directory_error = ""
 
     @property
@@ -41,6 +42,11 @@ class NodeRunner:
         if self._machine is None or self._machine.server_status is None:
             return self._directory_error
         return describe_outage(self._machine.server_status())
+
+    @property
+    def store_name(self) -> str:
+        """The name of the store's file; empty while the node does not serve."""
+        return "" if self._service is None else self._service.machine.visible.file.name
 
     def reload_files(self) -> None:
         """Read the certificates and the secrets again. A node that starts does so by itself."""
@@ -99,7 +105,8 @@ class NodeRunner:
             proxy = ServiceProxy()
             plan = self._settings.plan(self._machine, proxy.describe(self._settings))
             async with run_node(self._machine, None, plan) as node:
-                proxy.service = service = Service(node, self._machine, self._settings.directory)
-                await service.run()
+                self._service = Service(node, self._machine, self._settings.directory)
+                proxy.service = self._service
+                await self._service.run()
         finally:
-            self._machine = None
+            self._machine = self._service = None

@@ -159,6 +159,12 @@ class Snapshot:
         self._file: Path | None = None
         self._cursor: sqlite3.Cursor | None = None  # whose statement keeps the snapshot
 
+    @property
+    def store_name(self) -> str | None:
+        """The name of the store that is open, if one is."""
+        file = self._file
+        return None if file is None else file.name
+
     def begin(self, file: Path) -> Head:
         """Begin to read the last commit of a store, and return its head."""
         with self.lock:

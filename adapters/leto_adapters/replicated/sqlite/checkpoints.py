@@ -61,6 +61,7 @@ class Checkpoints:
         self._copying: Future[_Progress] | None = None
         self._restarting: Future[bool] | None = None
         self._measured_at_start = 0
+        self._measured_when_small: int | None = None  # spares an idle node the look at the file
         self._last_progress = _Progress(0, 0)
         self._last_backlog: int | None = None  # None after a restart, or beside a long reader
 
@@ -77,6 +78,20 @@ class Checkpoints:
         """
         self.sync_guard.check()
         if self._copying is None and self._backlog >= self._interval:
+            self._start_copying()
+
+    def truncate_if_above(self, limit_bytes: int) -> None:
+        """Start a checkpoint that empties the WAL's file, if a long reader has let that grow.
+
+        This needs no commit, of which a node with a full disk may get none. Call it only between
+        transactions, once `prepare_to_write` has returned None.
+        """
+        if self._copying is not None or self._measured_when_small == self._measure():
+            return
+        if Path(f"{self._file}-wal").stat().st_size <= limit_bytes:
+            self._measured_when_small = self._measure()
+        else:
+            self.should_truncate = True
             self._start_copying()
 
     def prepare_between_transactions(self, writer: sqlite3.Connection) -> Future[bool] | None:
