@@ -13,7 +13,7 @@ the connections without an error. The stop has three stages:
 The whole stop takes at most `stop_within_us`, and the first two stages at most half of that. They
 are extended up to the reply deadline while the node is applying entries, because its clients are
 then about to get their replies. The last two stages are extended while messages for other shards
-remain.
+remain. The second one never waits for a sick shard, because this shard accepts no writes meanwhile.
 """
 
 import enum

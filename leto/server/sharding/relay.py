@@ -60,12 +60,14 @@ class MessageRelay:
 
     @property
     def is_relaying(self) -> bool:
-        """True if this node leads, and has such a backlog or entries that may add to it."""
+        """True if this node leads, and should relay more before it transfers its leadership."""
         if not self._queues:
             return False
         raft = self._cluster_view.raft
-        has_unapplied_entries = raft.last_applied < raft.last_log.index
-        return raft.role is RoleName.LEADER and (self.has_backlog or has_unapplied_entries)
+        has_unapplied_entries = raft.last_applied < raft.last_log.index  # they may publish
+        return raft.role is RoleName.LEADER and (
+            has_unapplied_entries or any(queue.delays_transfer for queue in self._queues.values())
+        )
 
     def info_fields(self) -> InfoFields:
         """Yield the relay's fields for INFO."""

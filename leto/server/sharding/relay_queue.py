@@ -5,14 +5,19 @@ It sends one batch at a time, as a pipeline of `RAFT RELAY`. `relay_receiver` is
 explains the protocol. A node of release 0.7 or older does not know `RAFT RELAY FROM`. It replies
 before it commits, and may accept a message after rejecting an earlier one.
 
-A shard is *stalled* if it has accepted nothing for `_STALL_US`, unless it is merely slow: it still
-answers gossip, and its first batch since then is in flight. Until it stalls, a full queue holds up
-this shard's writes, and no message is dropped. From then on, writes continue, and the queue drops
-its oldest messages to stay within its limits.
+Backpressure evens out bursts between healthy shards, and never waits for a sick one:
+
+- While the other shard keeps up, this shard's writes wait once the queue has `_FULL_BYTES`.
+- A shard is *slow* from when a batch has taken `_SLOW_US`, until one takes less. Writes then wait
+  only once the queue has `_BACKLOG_BYTES_MAX`. Afterwards that limit falls with each batch, so that
+  no write waits for the whole backlog.
+- A shard is *sick* once it has been slow for `_SICK_US` on end. No write waits for it, and the
+  queue drops its oldest messages to stay within its limits.
 
 Invariants:
     1. A message is sent again only if it was rejected, and so were all later ones.
     2. Each message is acknowledged, or counted as lost.
+    3. The queue drops messages only for a sick shard, or when the relay ends.
 """
 
 from collections import deque
@@ -34,9 +39,10 @@ Message: TypeAlias = tuple[Micros, Request]
 """The time at which a message was published, and the RAFT RELAY request for it."""
 
 _FULL_BYTES: Final = 2 * 1024 * 1024
-_STALLED_BYTES_MAX: Final = 32 * 1024 * 1024
-_STALLED_AGE_MAX_US: Final = 10_000_000
-_STALL_US: Final = 2_000_000
+_BACKLOG_BYTES_MAX: Final = 32 * 1024 * 1024
+_BACKLOG_AGE_MAX_US: Final = 10_000_000
+_SLOW_US: Final = 400_000
+_SICK_US: Final = 2_000_000
 _SILENCE_US: Final = 3_000_000  # the interval of gossip, plus its timeout
 _MESSAGE_BYTES: Final = 250  # the memory of a queued message, apart from its channel and its text
 _BATCH_BYTES_MAX: Final = 512 * 1024
@@ -89,7 +95,8 @@ class RelayQueue:
         self._waiting: deque[Message] = deque()
         self._batch: list[Message] = []  # in flight
         self._waiting_since: Micros | None = None  # for the other shard to accept a message
-        self._has_failed = False  # the last batch was not accepted as a whole
+        self._slow_batches_us: Micros = 0  # the time of all batches since the last fast one
+        self._full_bytes = _FULL_BYTES  # the limit for writes while the shard is not slow
         self._connection: ShardConnection | None = None
         self._connected_slots = slots
         self._keeps_order = False  # the other node has accepted RAFT RELAY FROM
@@ -103,17 +110,34 @@ class RelayQueue:
         self._timer.set_in(0)
 
     @property
-    def is_stalled(self) -> bool:
-        """True if the other shard has accepted nothing for a while, and is not merely slow."""
-        since, now = self._waiting_since, self._turn.now
-        if since is None or now - since < _STALL_US:
-            return False
-        return self._has_failed or now - since >= _STALLED_AGE_MAX_US or not self._expects_replies
+    def _slow_for_us(self) -> Micros:
+        """For how long the other shard has been slow on end, or 0 if it is not slow."""
+        since = self._waiting_since
+        waited_us = 0 if since is None else self._turn.now - since
+        return self._slow_batches_us + (waited_us if waited_us >= _SLOW_US else 0)
+
+    @property
+    def _is_sick(self) -> bool:
+        return self._slow_for_us >= _SICK_US
 
     @property
     def has_backlog(self) -> bool:
         """True if messages remain, and waiting may get them delivered."""
-        return self._expects_replies or not (self.is_empty or self.is_stalled)
+        if self._expects_replies:
+            return True
+        since = self._waiting_since
+        return not self.is_empty and (since is None or self._turn.now - since < _SICK_US)
+
+    @property
+    def delays_transfer(self) -> bool:
+        """True if a stopping leader should relay more before it transfers its leadership.
+
+        Its shard accepts no writes meanwhile. So it leaves a slow shard's messages to the handover,
+        unless they may be too many for that.
+        """
+        if self._is_sick or not self.has_backlog:
+            return False
+        return not self._slow_for_us or self.size_bytes >= _FULL_BYTES
 
     @property
     def _expects_replies(self) -> bool:
@@ -123,7 +147,9 @@ class RelayQueue:
     @property
     def is_full(self) -> bool:
         """True if this shard's writes must wait for the other shard."""
-        return self.size_bytes >= _FULL_BYTES and not self.is_stalled
+        if self.size_bytes < _FULL_BYTES or self._is_sick:
+            return False
+        return self.size_bytes >= (_BACKLOG_BYTES_MAX if self._slow_for_us else self._full_bytes)
 
     @property
     def is_empty(self) -> bool:
@@ -139,7 +165,7 @@ class RelayQueue:
         self._waiting.append(message)
         self.size_bytes += _size_of(message)
         if self.size_bytes >= _FULL_BYTES:
-            self._drop_if_stalled()
+            self._drop_if_sick()
             self._on_change()
 
     def share_with(self, heir: "RelayQueue") -> None:
@@ -148,6 +174,7 @@ class RelayQueue:
         The old shard rejects what arrives after its split, so those are the waiting messages and
         the rejected part of the batch.
         """
+        heir._full_bytes = _BACKLOG_BYTES_MAX  # noqa: SLF001 - it falls with the first batch
         for message in self._waiting:
             heir.add(message)
         if self._batch:
@@ -187,7 +214,7 @@ class RelayQueue:
                 connection.fail("no answer in time")
         elif now >= self._retry_at and not self.awaits_inheritance:
             self._connect_or_send()
-        self._drop_if_stalled()
+        self._drop_if_sick()
         is_searching = self._connection is None and not self.is_empty
         interval_us = _IDLE_POLL_INTERVAL_US if self.is_empty else _POLL_INTERVAL_US
         self._timer.set_if_earlier(now + (self._retry_us if is_searching else interval_us))
@@ -197,7 +224,7 @@ class RelayQueue:
         """Return whether to give up on a request. A shard that answers gossip gets more time."""
         leader, now = self.remote.confirmed_leader, self._turn.now
         if leader is not None and leader.inner_address != connection.address:
-            return now - self._sent_at >= _STALL_US
+            return now - self._sent_at >= _SICK_US
         seen_at = min(self.remote.leader_seen_at, self._sent_at + _RESPONSE_TIMEOUT_US)
         return now - max(self._sent_at, seen_at, self.remote.busy_at or 0) >= _RESPONSE_TIMEOUT_US
 
@@ -252,8 +279,8 @@ class RelayQueue:
             self._disconnect()
         else:
             self._keeps_order = response[0].startswith(b"+")
-            if self.is_empty:  # the shard is back, and the next message must not find it stalled
-                self._waiting_since, self._has_failed = None, False
+            if self.is_empty:  # the shard is back, and the next message must not find it sick
+                self._start_afresh()
             self._timer.set_if_earlier(self._turn.now)
 
     def _disconnect(self) -> None:
@@ -291,13 +318,31 @@ class RelayQueue:
         for queue in (self, *heirs):
             queue.put_back(batch[final_count:])
         if relayed_count:
-            self._waiting_since = self._turn.now if self._waiting else None
-        self._has_failed = relayed_count < len(batch)
-        if self._has_failed:
+            self._on_progress(sum(map(_size_of, batch[:final_count])))
+        if relayed_count < len(batch):
             self._disconnect()
         else:
             self._retry_us = _RETRY_MIN_US
         self._on_change()
+
+    def _on_progress(self, sent_bytes: int) -> None:
+        """Judge the other shard's speed, now that it has accepted messages of this size."""
+        now, since = self._turn.now, self._waiting_since
+        self._waiting_since = now
+        if not self._waiting:
+            self._start_afresh()
+        elif since is not None and now - since >= _SLOW_US:
+            self._slow_batches_us += now - since
+            self._full_bytes = _BACKLOG_BYTES_MAX
+        else:
+            self._slow_batches_us = 0
+            # Writes may refill half of what each batch takes, so a backlog shrinks.
+            lowered_bytes = min(self._full_bytes, self.size_bytes) - sent_bytes // 2
+            self._full_bytes = max(_FULL_BYTES, lowered_bytes)
+
+    def _start_afresh(self) -> None:
+        """Count the other shard as healthy, because no message waits for it."""
+        self._waiting_since, self._slow_batches_us, self._full_bytes = None, 0, _FULL_BYTES
 
     def _count_final(self, sent_count: int, replies: Sequence[bytes]) -> int:
         """Return how many of the first messages of a batch must not be sent again."""
@@ -307,15 +352,15 @@ class RelayQueue:
         is_rest_rejected = self._keeps_order and count < len(replies)
         return count if len(replies) == sent_count or is_rest_rejected else sent_count
 
-    def _drop_if_stalled(self) -> None:
-        """Drop the messages of a stalled shard that are too old, or that use too much memory."""
-        if not self.is_stalled:
+    def _drop_if_sick(self) -> None:
+        """Drop the messages of a sick shard that are too old, or that use too much memory."""
+        if not self._is_sick:
             return
-        waiting, cutoff, count = self._waiting, self._turn.now - _STALLED_AGE_MAX_US, 0
-        # A slow shard's messages may be old already when it stalls for a moment.
+        waiting, cutoff, count = self._waiting, self._turn.now - _BACKLOG_AGE_MAX_US, 0
+        # Age counts only if the shard accepts nothing. A slow one gets its messages late.
         is_gone = (self._waiting_since or 0) <= cutoff
         while waiting and (
-            self.size_bytes > _STALLED_BYTES_MAX or (is_gone and waiting[0][0] <= cutoff)
+            self.size_bytes > _BACKLOG_BYTES_MAX or (is_gone and waiting[0][0] <= cutoff)
         ):
             self.size_bytes -= _size_of(waiting.popleft())
             count += 1

@@ -80,20 +80,122 @@ def test_a_slow_shard_holds_up_publishers_and_gets_all_their_messages(divided, w
     assert 0 == lost_count(divided, divided.leader)
 
 
-def test_a_shard_that_needs_seconds_for_a_batch_still_holds_up_publishers(divided, world):
+@pytest.fixture
+def beside_one_node(undivided):
+    """The second shard has one node, which keeps leading however long its disk takes."""
+    del undivided.new[1:]
+    assert OK == undivided.execute(undivided.leader, "RAFT SPLIT 8192 id4")
+    undivided.settle()
+    return undivided
+
+
+def publish_steadily(world, publisher, numbers, interval_ms=2):
+    for number in numbers:
+        publisher.send(f"PUBLISH news {number}{PADDING}")
+        world.run(interval_ms)
+
+
+def write_pause_ms(world, machine):
+    """Return how long a write at this node takes."""
+    started_at = world.now_us
+    assert OK == world.client(machine).execute("SET b 1")
+    return (world.now_us - started_at) // 1000
+
+
+def test_a_shard_that_needs_seconds_for_a_batch_holds_up_no_writes(divided, world):
     subscriber, publisher = subscribe(world, divided.new_leader), world.client(divided.leader)
     hold_disks(divided.new)
 
-    for number in range(40):
-        publisher.send(f"PUBLISH news {number}{PADDING}")
-        world.run(2)
-    world.run(2_600)
-    early_count = len(publisher.received())
+    publish_steadily(world, publisher, range(40))
+    first_pause_ms = write_pause_ms(world, divided.leader)
+    publish_steadily(world, publisher, range(40, 60), interval_ms=100)
+    later_pause_ms = write_pause_ms(world, divided.leader)
     release_disks(divided.new)
     world.run(1_500)  # it elects a leader
 
-    assert early_count < 30
-    assert list(range(40)) == numbers_at(subscriber)
+    assert first_pause_ms < 500
+    assert later_pause_ms < 10
+    assert list(range(60)) == numbers_at(subscriber)
+
+
+@pytest.fixture
+def small_backlog(monkeypatch):
+    """At most 60 padded messages wait for a shard."""
+    monkeypatch.setattr(relay_queue, "_BACKLOG_BYTES_MAX", 6_000_000)
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("small_backlog")
+def test_a_burst_beyond_the_backlog_waits_for_a_shard_that_pauses(beside_one_node, world):
+    (other,) = beside_one_node.new
+    subscriber, publisher = subscribe(world, other), world.client(beside_one_node.leader)
+    answered_counts = []
+
+    for first in (0, 100):
+        other.holds_disk = True
+        publish_steadily(world, publisher, range(first, first + 100), interval_ms=15)
+        answered_counts.append(len(publisher.received()))
+        other.release_disk()
+        world.run(100)
+        publisher.received()
+
+    assert all(55 < count < 80 for count in answered_counts)
+    assert list(range(200)) == numbers_at(subscriber)
+
+
+def pass_one_batch(cluster, leader, after_ms):
+    """Let the second shard, whose disk is held, accept one batch from `leader` after a while."""
+    (other,) = cluster.new
+    cluster.world.run(after_ms)
+    if not leader.has_ended:
+        stats = leader.door._shard_manager.message_relay._stats
+        relayed_count = stats.relayed_count
+        while other.jobs and stats.relayed_count == relayed_count:
+            other.finish_disk_job()
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("small_backlog")
+def test_a_shard_that_stays_slow_loses_the_oldest_messages_and_holds_up_no_writes(
+    beside_one_node, world
+):
+    leader, (other,) = beside_one_node.leader, beside_one_node.new
+    subscriber, publisher = subscribe(world, other), world.client(leader)
+    other.holds_disk = True
+    pauses_ms = []
+
+    for first in range(0, 120, 20):
+        publish_steadily(world, publisher, range(first, first + 20))
+        if first >= 60:
+            pauses_ms.append(write_pause_ms(world, leader))
+        pass_one_batch(beside_one_node, leader, after_ms=700)
+    other.release_disk()
+    world.run(5_000)
+
+    numbers = numbers_at(subscriber)
+    assert max(pauses_ms) < 10
+    assert sorted(numbers) == numbers
+    assert list(range(65, 120)) == numbers[-55:]
+    assert 0 < 120 - len(numbers) == lost_count(beside_one_node, leader)
+
+
+def test_writes_do_not_wait_for_the_whole_backlog_of_a_shard_that_has_recovered(
+    beside_one_node, world
+):
+    leader, (other,) = beside_one_node.leader, beside_one_node.new
+    subscriber = subscribe(world, other)
+    other.holds_disk = True
+    publish_steadily(world, world.client(leader), range(100), interval_ms=10)
+    pauses_ms = []
+
+    for _ in range(8):
+        pass_one_batch(beside_one_node, leader, after_ms=100)
+        pauses_ms.append(write_pause_ms(world, leader))
+    other.release_disk()
+    world.run(100)
+
+    assert max(pauses_ms) < 10
+    assert list(range(100)) == numbers_at(subscriber)
 
 
 def test_messages_travel_in_batches(divided, world):
@@ -121,7 +223,7 @@ def test_two_shards_with_full_queues_do_not_wait_for_each_other(divided, world):
 def test_a_frozen_shard_delays_publishers_once_and_its_losses_are_counted(
     divided, world, monkeypatch
 ):
-    monkeypatch.setattr(relay_queue, "_STALLED_BYTES_MAX", 3_000_000)
+    monkeypatch.setattr(relay_queue, "_BACKLOG_BYTES_MAX", 3_000_000)
     leader = divided.leader
     publisher, started_at = world.client(leader), world.now_us
     for machine in divided.new:
@@ -218,6 +320,35 @@ def test_a_leader_that_stops_waits_only_briefly_for_a_dead_shard(divided, world)
     assert [1] == [fields["messages"] for fields in leader.messages(LOSS)]
 
 
+@pytest.mark.parametrize("fault", ["holds_disk", "is_frozen"])
+def test_a_leader_that_stops_beside_a_sick_shard_transfers_its_leadership_soon(
+    divided, world, fault
+):
+    leader, follower = divided.leader, follower_in(divided.old)
+    for machine in divided.new:
+        setattr(machine, fault, True)
+    divided.execute(follower, "PUBLISH news 1")
+
+    leader.ask_to_stop()
+
+    assert write_pause_ms(world, follower) <= 500
+
+
+def test_a_leader_that_stops_relays_a_large_backlog_to_a_shard_that_pauses(beside_one_node, world):
+    leader, (other,) = beside_one_node.leader, beside_one_node.new
+    subscriber = subscribe(world, other)
+    other.holds_disk = True
+    publish_steadily(world, world.client(leader), range(90), interval_ms=6)
+
+    leader.ask_to_stop()
+    pass_one_batch(beside_one_node, leader, after_ms=700)
+    for _ in range(20):  # this takes longer than a handover may
+        pass_one_batch(beside_one_node, leader, after_ms=250)
+
+    assert leader.has_ended
+    assert list(range(90)) == numbers_at(subscriber)
+
+
 def test_the_other_shard_reports_that_a_publishing_leader_has_crashed(divided, world):
     subscriber = subscribe(world, divided.new_leader)
     publisher = world.client(follower_in(divided.old))
@@ -246,7 +377,7 @@ def test_a_message_with_an_unknown_outcome_is_not_sent_again(divided, world):
     assert 1 == lost_count(divided, divided.leader)
 
 
-def test_a_loss_long_ago_does_not_make_a_shard_count_as_stalled(divided, world):
+def test_a_loss_long_ago_does_not_make_a_shard_count_as_sick(divided, world):
     leader = divided.new_leader
     leader.holds_disk = True
     divided.execute(divided.leader, "PUBLISH news 0")

@@ -23,6 +23,7 @@ from leto.raft.types import Micros
 from leto.server import Limits, WriteMode
 from leto.server.settings import DEFAULT_RAFT_CONFIG
 from leto_sim import faults
+from leto_sim.reports.trace import Journal
 from leto_sim.runs.system_under_test import KEYS_AND_VALUES, replicated_object
 from leto_sim.runs.walk import Walk, action
 from leto_sim.runs.walk_scenario import Step, WalkScenario
@@ -65,6 +66,26 @@ class Sickness(Enum):
 _ONLY_MEASURED_AT_LEADER: Final = frozenset(
     {Sickness.SLOW_LINKS, Sickness.THROTTLED_LINKS, Sickness.SLOW_PROCESSOR}
 )
+
+
+def find_slowed_rate(
+    journal: Journal, healthy: Sequence[str], with_sick: Latencies, with_dead: Latencies, fault: str
+) -> str | None:
+    """Log the rates of the healthy nodes' clients, and describe one that is too low, if any is."""
+    slowed = None
+    for access in Access:
+        sick_count, dead_count = (
+            sum(len(latencies[each, access]) for each in healthy)
+            for latencies in (with_sick, with_dead)
+        )
+        rates = (
+            f"the other nodes complete {sick_count} {access.value} while {fault}, and"
+            f" {dead_count} while it is dead"
+        )
+        journal.log_event(rates)
+        if not dead_count or sick_count < _RATE_SHARE_MIN * dead_count:
+            slowed = slowed or rates
+    return slowed
 
 
 class SickNodeWalk(Walk):
@@ -239,18 +260,10 @@ class SickNodeWalk(Walk):
     ) -> None:
         name = self._victim.name
         healthy = [each for each in self.system.node_names if each != name]
-        for access in Access:
-            sick_count, dead_count = (
-                sum(len(latencies[each, access]) for each in healthy)
-                for latencies in (with_sick, with_dead)
-            )
-            rates = (
-                f"the other nodes complete {sick_count} {access.value} while {name} has"
-                f" {description}, and {dead_count} while it is dead"
-            )
-            self.journal.log_event(rates)
-            if not is_excused and (not dead_count or sick_count < _RATE_SHARE_MIN * dead_count):
-                raise PropertyViolated(SICK_NODE_IS_HARMLESS, rates, node=name)
+        fault = f"{name} has {description}"
+        rates = find_slowed_rate(self.journal, healthy, with_sick, with_dead, fault)
+        if rates is not None and not is_excused:
+            raise PropertyViolated(SICK_NODE_IS_HARMLESS, rates, node=name)
 
     def _check_reads(self, latencies: Sequence[Micros]) -> None:
         name, median_us = self._victim.name, median_low(latencies or [self._measured_us])

@@ -5,7 +5,7 @@ quorum always exists, because only one node at a time is *impaired*: it is down 
 its disk, links or state machine are slow. So nothing justifies an error or an outage at the other
 nodes, and the walk checks that all the time. The servers have their default timeouts.
 
-Every fourth seed is a run of `sick_node` instead, which needs other settings and clients.
+Every fourth seed is a run of `sick_node` or `sick_shard` instead, with other settings and clients.
 """
 
 from collections.abc import Callable
@@ -30,6 +30,7 @@ from leto_sim.systems.servers.load_walk.limits import LOAD_LIMITS, VOTER_COUNT, 
 from leto_sim.systems.servers.load_walk.load import GETS_REAL_RESULT, Load
 from leto_sim.systems.servers.load_walk.mixed_load import NO_NEEDLESS_ERROR, TOTAL_MAX_US, MixedLoad
 from leto_sim.systems.servers.load_walk.sick_node import SICK_NODE_IS_HARMLESS, SickNodeWalk
+from leto_sim.systems.servers.load_walk.sick_shard import SickShardWalk
 from leto_sim.systems.servers.model.clients import ModelClients
 from leto_sim.systems.servers.nemesis import ServerNemesis
 from leto_sim.systems.servers.server_walk.faults import create_servers
@@ -42,6 +43,7 @@ CATCHES_UP: Final = "a follower catches up while the writes continue"
 BACKLOG_IS_BOUNDED: Final = "a node has no backlog soon after an overload has ended"
 IDLE_TRAFFIC_IS_LOW: Final = "an idle cluster sends few bytes"
 _SICK_NODE_INTERVAL: Final = 4  # in seeds
+_SICK_SHARD_INTERVAL: Final = 32
 _CATCH_UP_US: Final = 15 * SECOND
 _POLL_INTERVAL_US: Final = 50 * MS
 _ENTRY_BYTES_MAX: Final = 8 * KIB
@@ -82,18 +84,24 @@ class LoadWalk(Walk):
     @classmethod
     @cache
     def as_level(cls) -> Level[WalkScenario]:
-        """Return the level that has the runs of this class and those of `SickNodeWalk`."""
-        usual, sick = super().as_level(), SickNodeWalk.as_level()
-        sick_names = {*SickNodeWalk.actions(), *SickNodeWalk.limit_choices} - {*cls.limit_choices}
+        """Return the level that has the runs of this class, and those with a sick node or shard."""
+        usual = super().as_level()
+        intervals = {SickShardWalk: _SICK_SHARD_INTERVAL, SickNodeWalk: _SICK_NODE_INTERVAL}
 
         def draw(seed: int, **options: Any) -> WalkScenario:  # noqa: ANN401 - those of `Level.draw`
-            return (usual if (seed + 1) % _SICK_NODE_INTERVAL else sick).draw(seed, **options)
+            for walk, interval in intervals.items():
+                if (seed + 1) % interval == 0:
+                    return walk.as_level().draw(seed, **options)
+            return usual.draw(seed, **options)
 
         def level_of(scenario: WalkScenario) -> Level[WalkScenario]:
-            names = [step.action for step in scenario.plan] + [
-                each.name for each in scenario.limits
-            ]
-            return usual if sick_names.isdisjoint(names) else sick
+            names = {step.action for step in scenario.plan} | {
+                each.name for each in scenario.limits if each.name not in cls.limit_choices
+            }
+            for walk in intervals:
+                if not names.isdisjoint([*walk.actions(), *walk.limit_choices]):
+                    return walk.as_level()
+            return usual
 
         return attrs.evolve(
             usual,
