@@ -1,7 +1,10 @@
 """A node frees the memory of expired keys, even if no further entry is applied."""
 
+import pytest
+
 from leto.resp import OK, encode_request
 from leto.server import Limits
+from leto.server.world import Transmit
 
 KEY_COUNT = 1_500  # several times as many as one entry deletes
 FILL = f"for i = 1, {KEY_COUNT} do redis.call('SET', 'key' .. i, 'value', 'PX', 1000) end"
@@ -45,3 +48,19 @@ def test_expired_keys_are_not_deleted_under_a_running_script(world):
     assert store(machine).has_unfreed_values
     world.run(100)
     assert not store(machine).has_unfreed_values
+
+
+@pytest.mark.extended
+def test_the_events_of_a_mass_expiry_reach_each_subscriber_in_few_writes(world):
+    machine = world.founded()
+    client, subscribers = world.client(machine), [world.client(machine) for _ in range(50)]
+    assert OK == client.execute("CONFIG SET notify-keyspace-events Ex")
+    for subscriber in subscribers:
+        subscriber.execute("SUBSCRIBE __keyevent@0__:expired")
+    client.send(*[f"SET session{n} 1 PXAT {world.unix_ms + 100}" for n in range(1_000)])
+
+    world.run(1_000)
+
+    sent = [each.connection for each in machine.orders if isinstance(each, Transmit)]
+    assert 1_000 == len(subscribers[0].received())
+    assert 3 < sent.count(subscribers[0].connection) < 10, "the steps are neither one, nor tiny"
