@@ -266,7 +266,8 @@ class ServerLoop(LogListener):
         )
         if wants_space or self._would_restart_be_slow(member):
             member.raft_driver.request_snapshot(lambda _outcome: None)
-        else:
+        elif self._program.is_replay_verified or raft.growth_refusal is not None:
+            # Unless commits depend on it, the previous version must be able to get its data back.
             member.full_followers.take_snapshot_if_useful()
 
     def _would_restart_be_slow(self, member: LocalMember) -> bool:

@@ -7,6 +7,7 @@ for that purpose, and which size the follower accepts.
 Invariants:
     1. These snapshots take at most a tenth of the leader's time, and at most a hundredth while the
        data is known not to shrink, and commits do not depend on them.
+    2. While data in memory does not shrink, each snapshot doubles the pause before the next.
 """
 
 from functools import partial
@@ -24,6 +25,8 @@ from leto.server.log.storage import Storage
 _PAUSE_PER_DURATION: Final = 10
 # Even then, data may have been deleted: files can keep their size.
 _UNCHANGED_SIZE_PAUSE_FACTOR: Final = 10
+_DOUBLINGS_MAX: Final = 6
+_NEGLIGIBLE_BYTES: Final = 16 * 1024  # a few blocks of a disk
 
 
 class FullFollowers:
@@ -43,6 +46,7 @@ class FullFollowers:
         self._paused_at: Micros | None = None
         self._last_duration_us: Micros = 0
         self._last_data_bytes: int | None = None  # the size of the data in that snapshot
+        self._futile_count = 0  # how many such snapshots were taken of data that had not shrunk
 
     def acceptable_snapshot_bytes(self) -> int:
         """Return the size of the largest snapshot that this node takes while its disk is full."""
@@ -62,6 +66,7 @@ class FullFollowers:
         match_indexes = [each.match_index for each in status.followers if each.is_disk_full]
         if not match_indexes:
             self._paused_at, self._last_duration_us, self._last_data_bytes = None, 0, None
+            self._futile_count = 0
             return
         if self._paused_at is None:
             self._paused_at = now  # the follower's own snapshot may be enough
@@ -72,6 +77,7 @@ class FullFollowers:
         needed_bytes = self._storage.estimate_snapshot_bytes() if files is None else data_bytes
         is_due = now - self._paused_at >= self._pause_us(data_bytes)
         if is_due and self._disk_space.has_space_for_snapshot(needed_bytes):
+            self._futile_count += not self._has_shrunk(data_bytes)
             self._paused_at, self._last_data_bytes = now, data_bytes
             on_done = partial(self._on_done, now, status.last_applied)
             self._raft_driver.request_snapshot(on_done, needs_content=True)
@@ -82,11 +88,24 @@ class FullFollowers:
         An object reports the size 0, so it may have shrunk at any time.
         """
         last_bytes, pause_us = self._last_data_bytes, _PAUSE_PER_DURATION * self._last_duration_us
-        if last_bytes is not None and data_bytes < last_bytes:
+        if not self._has_shrunk(data_bytes):
+            if data_bytes and self._status.growth_refusal is None:
+                doublings = self._futile_count if self._machine_files is None else 0
+                factor = _UNCHANGED_SIZE_PAUSE_FACTOR << min(doublings, _DOUBLINGS_MAX)
+                return factor * max(pause_us, SNAPSHOT_REQUEST_INTERVAL_US // 2)
+        elif last_bytes:
             pause_us = pause_us * data_bytes // last_bytes  # the next one takes less time
-        elif data_bytes and last_bytes is not None and self._status.growth_refusal is None:
-            return _UNCHANGED_SIZE_PAUSE_FACTOR * max(pause_us, SNAPSHOT_REQUEST_INTERVAL_US // 2)
         return max(pause_us, SNAPSHOT_REQUEST_INTERVAL_US)
+
+    def _has_shrunk(self, data_bytes: int) -> bool:
+        """Return whether the data is noticeably smaller than in the last snapshot, if there is one.
+
+        Data that merely fluctuates causes few snapshots, because each must undercut the last.
+        """
+        last_bytes = self._last_data_bytes
+        if last_bytes is None:
+            return True
+        return data_bytes < last_bytes - min(_NEGLIGIBLE_BYTES, last_bytes // 8)
 
     def _on_done(self, requested_at: Micros, applied_index: Index, outcome: Outcome) -> None:
         if not isinstance(outcome, SnapshotDone) or outcome.last_included.index < applied_index:

@@ -1,5 +1,7 @@
 """Deleting data frees the disks that the nodes' own files have filled."""
 
+from itertools import cycle, islice
+
 import pytest
 
 from leto.resp import OK
@@ -154,18 +156,31 @@ def test_a_restarted_node_still_frees_its_own_log(world):
     assert disks.small.raft.has_disk_space
 
 
-@pytest.mark.xfail(
-    reason="a full follower does not serve a transaction that only reads or deletes; send the"
-    " commands without MULTI, or to another node",
-    raises=AssertionError,
-)
-@pytest.mark.parametrize("command", ["EXISTS missing", "DEL missing"])
-def test_a_full_follower_passes_a_transaction_that_adds_no_data_to_the_leader(disks, command):
-    client = disks.world.client(disks.small)
-    client.execute("MULTI")
-    client.execute(command)
+def count_snapshots(disks, seconds, commands):
+    """Send the commands in turn, one per second, and count the leader's snapshots meanwhile."""
+    snapshots = {disks.leader.raft.snapshot.last_included}
+    for command in islice(cycle(commands), seconds):
+        disks.client.execute(command)
+        disks.run(1_000)
+        snapshots.add(disks.leader.raft.snapshot.last_included)
+    return len(snapshots) - 1
 
-    client.send("EXEC")
+
+def test_the_snapshots_for_a_follower_that_stays_full_become_rare(disks):
+    commands = ["RPUSH jobs a b", "LPOP jobs", "LPOP jobs"]
     disks.run(1_000)
 
-    assert [(0,)] == client.received()
+    first_count, second_count = (count_snapshots(disks, 45, commands) for _ in range(2))
+
+    assert first_count <= 3
+    assert second_count <= 1
+
+
+def test_a_small_deletion_reaches_a_follower_that_has_long_been_full(disks):
+    count_snapshots(disks, 35, ["INCR counter"])
+    old_bytes = disks.leader.raft.snapshot.size_bytes
+
+    assert 1 == disks.client.execute("DEL key0")
+    disks.run(3_000)
+
+    assert disks.leader.raft.snapshot.size_bytes < old_bytes - len(VALUE) // 2

@@ -126,3 +126,25 @@ def test_a_slow_replay_causes_a_snapshot_only_of_unchanged_data(world, monkeypat
     assert is_edited == (snapshot == host.computer.raft.snapshot)
     host.restart(old.source)
     assert before == host.view(old.view)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_full_follower_causes_a_snapshot_only_of_unchanged_data(world, is_edited):
+    old, new = EDITS["command: change the body"]
+    *others, full = hosts = cluster(world, old.source)
+    hosts[0].run(*old.calls)
+    world.run(3_000)
+    full.computer.tell(DiskSpaceMeasured(0))
+    for host in others:
+        host.restart((new if is_edited else old).source)
+    world.run(3_000)
+    hosts[0].run(*old.calls)
+    leader = world.leader()
+    snapshot = leader.raft.snapshot
+
+    for _ in range(15):
+        leader.tell(DiskSpaceMeasured(1 << 40))
+        world.run(1_000)
+
+    assert is_edited == (snapshot == leader.raft.snapshot)
