@@ -2,7 +2,8 @@
 
 Once a second, the task requests a read barrier. When that has passed, the node has applied every
 write that was acknowledged before the request. When the archive has those entries too, the record
-says that it is complete up to the time of the request.
+says that it is complete up to the time of the request. After an orderly stop, the record also names
+the last entry, so that damage to the last batch cannot pass for the torn end of a crash.
 
 Invariants:
     1. The node never waits for the archive, and does not stop because of it. While the archive
@@ -146,6 +147,11 @@ class EntryArchiver:
                 await asyncio.sleep(disk.retry_interval_s)
             else:
                 disk.set_error(_TASK_NAME, None)
+        if self._writer is not None:
+            try:
+                await disk.run_watched(_TASK_NAME, partial(self._record_end, self._writer))
+            except OSError as error:
+                disk.set_error(_TASK_NAME, error.strerror or str(error))
 
     def _is_writing_to(self, folder: Folder) -> bool:
         return self._writer is not None and self._writer.folder == folder
@@ -285,3 +291,10 @@ class EntryArchiver:
             complete_until_ms=barrier.unix_ms,
         )
         folder.write_record(record, is_durable=False)  # an older record would be true too
+
+    def _record_end(self, writer: LogWriter) -> None:
+        """Record that the folder has received all entries up to the writer's last one."""
+        record = writer.folder.read_record()
+        if record and writer.end and writer.end.last_index > record.complete_index:
+            record = attrs.evolve(record, complete_index=writer.end.last_index)
+            writer.folder.write_record(record, is_durable=True)

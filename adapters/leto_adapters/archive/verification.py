@@ -7,6 +7,7 @@ that expires meanwhile is skipped.
 import errno
 from collections.abc import Callable, Iterator, Sequence
 from operator import attrgetter
+from pathlib import Path
 
 import attrs
 
@@ -64,8 +65,7 @@ def verify_folder(folder: Folder, pause: Callable[[], None] = lambda: None) -> F
     def report_missing_entries(end_index: Index) -> None:
         """Report a file that was cut short or deleted, unless damage or expiry explains it."""
         if all(each.path != last_path for each in damage) and last_path.exists():
-            reason = f"the entries {last_logged_index + 1} to {end_index} are missing"
-            damage.append(Damage(last_path, reason))
+            damage.append(_missing_entries(last_path, last_logged_index + 1, end_index))
 
     for log in catalog.logs:
         log_file = folder.scan_log(log, damage.append)
@@ -76,9 +76,9 @@ def verify_folder(folder: Folder, pause: Callable[[], None] = lambda: None) -> F
         if last_index_of(log, log_file) > last_logged_index:
             last_path, last_logged_index = folder.path / log.file_name, last_index_of(log, log_file)
         pause()
-    backup_index = catalog.backups[-1].index if catalog.backups else 0
-    if record is not None and record.complete_index > max(last_logged_index, backup_index):
-        report_missing_entries(record.complete_index)
+    lost_end = find_lost_end(folder, catalog, record, last_logged_index)
+    if lost_end and lost_end.path.exists() and all(each.path != lost_end.path for each in damage):
+        damage.append(lost_end)
     runs.sort(key=attrgetter("first_index"))
     return FolderReport(
         periods=find_periods(intact_backups, runs, record),
@@ -86,6 +86,21 @@ def verify_folder(folder: Folder, pause: Callable[[], None] = lambda: None) -> F
         last_index=max(last_logged_index, last_index_outside_log(catalog, record)),
         is_newest_backup_damaged=intact_backups[-1:] != list(catalog.backups[-1:]),
     )
+
+
+def find_lost_end(
+    folder: Folder, catalog: Catalog, record: FolderRecord | None, last_index: Index
+) -> Damage | None:
+    """Return the damage if a folder's log ends at `last_index`, although it has received more."""
+    backup_index = catalog.backups[-1].index if catalog.backups else 0
+    if record is None or record.complete_index <= max(last_index, backup_index):
+        return None
+    path = folder.path / catalog.logs[-1].file_name if catalog.logs else folder.path
+    return _missing_entries(path, last_index + 1, record.complete_index)
+
+
+def _missing_entries(path: Path, first_index: Index, last_index: Index) -> Damage:
+    return Damage(path, f"the entries {first_index} to {last_index} are missing")
 
 
 def last_index_outside_log(catalog: Catalog, record: FolderRecord | None) -> Index:

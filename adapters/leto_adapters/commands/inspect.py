@@ -26,6 +26,7 @@ from leto.server.program.effects.requests import OUTCOMES, decode_outcomes
 from leto.server.program.session_machine import CALL
 from leto.wal import Corrupt, Recovered
 from leto_adapters.archive.folders import Damage, Folder, OnDamage, find_folders, format_time
+from leto_adapters.archive.verification import find_lost_end
 from leto_adapters.commands import subcommand
 from leto_adapters.database.storage.commits import PAGES_PER_PART, CommitPart
 from leto_adapters.errors import Failed
@@ -85,6 +86,7 @@ def _read_archived_entries(
     Each entry is paired with its clock correction: the offset in milliseconds from its timestamp to
     Unix time. Entries can change that offset, and each batch records its final value.
     """
+    record = folder.read_record()  # first, so that the files are at least as new
     last_index, correction_ms = 0, 0
     for batch in folder.read_batches(first_index - 1, on_damage):
         batch_index = batch.entries[0].id.index
@@ -102,6 +104,9 @@ def _read_archived_entries(
                 yield entry, correction_ms
                 last_index, correction_ms = entry.id.index, correction_after(entry, correction_ms)
         correction_ms = batch.correction_ms
+    last_index = max(last_index, first_index - 1)
+    if lost_end := find_lost_end(folder, folder.read_catalog(), record, last_index):
+        on_damage(lost_end)
 
 
 def _read_stored_entries(options: Namespace) -> _CorrectedEntries:

@@ -26,7 +26,7 @@ from leto_adapters.archive.continuity import FolderEnd
 from leto_adapters.archive.folders import find_folders
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.archive.settings import ArchiveSettings, archive_settings_from
-from leto_adapters.commands import restore
+from leto_adapters.commands import check, inspect, restore
 from leto_adapters.commands.check import check_directory
 from leto_adapters.network.listening import listen
 from leto_adapters.restoring.selection import Selection, select_state
@@ -171,6 +171,26 @@ async def test_an_idle_node_records_up_to_when_its_archive_is_complete(node, tmp
     flags = [f"--before={moment_ms}", f"-raftdir={tmp_path / 'new'}", "-id=b"]
     assert 0 == restore.main([str(tmp_path / "archive"), *flags])
     assert "1 keys" in check_directory(tmp_path / "new")["snapshot"]
+
+
+async def test_damage_to_the_last_batch_is_reported_after_an_orderly_stop(
+    node, tmp_path, monkeypatch, capsys
+):
+    monkeypatch.setattr(entries_module, "BARRIER_INTERVAL_S", 3_600)
+    async with node() as (client, status):
+        await until(lambda: status.last_backup_at_ms)
+        await client.set("last", "x" * 8_000)
+    archive = tmp_path / "archive"
+    exit_codes = [command.main([str(archive)]) for command in (check, inspect)]
+    path = max(archive.glob("*/entries-*"))
+
+    with path.open("r+b") as file:
+        os.pwrite(file.fileno(), bytes(512), (path.stat().st_size - 3_000) // 512 * 512)
+
+    assert [0, 0] == exit_codes
+    assert [1, 1] == [command.main([str(archive)]) for command in (check, inspect)]
+    assert all(f"{path} is damaged" in output for output in capsys.readouterr())
+    assert 0 != restore.main([str(archive), f"-raftdir={tmp_path / 'new'}", "-id=b"])
 
 
 @pytest.mark.parametrize("pattern, marker", [("entries-*", b"two"), ("*.backup", b"leto-kv")])
