@@ -26,6 +26,8 @@ from leto.server.settings import Limits, OverloadPolicy
 from leto.wire import NO_CLUSTER
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from leto.raft.types import Index, Micros
 
 SHORT_LEADER_WAIT_MAX_US: Final = 4_000_000
@@ -56,6 +58,7 @@ class Availability:
         )
         self.served_at: Micros = 0
         self.has_caught_up = False
+        self.has_keys: Callable[[], bool] = bool  # the key-value frontend binds it
         self._turn = turn
         self._admission = admission
         self._batches = batches
@@ -135,7 +138,8 @@ class Availability:
         """Return whether a read without a barrier may see the state machine now.
 
         Only a leader can tell a restarted node how much of its log is committed. If none appears,
-        a member serves what it knows to be committed, which is normally its snapshot.
+        a member serves what it knows to be committed, which is normally its snapshot. But it does
+        not serve an empty database, because all of the data may be in the rest of its log.
         """
         self.update_caught_up()
         if self.has_caught_up:
@@ -144,4 +148,4 @@ class Availability:
         if view is None or self._admitted_index is None or view.raft.leader is not None:
             return False
         has_waited = self._turn.now - self._booted_at >= self.short_wait_us
-        return has_waited and view.raft.last_applied >= view.raft.commit_index
+        return has_waited and view.raft.last_applied >= view.raft.commit_index and self.has_keys()

@@ -59,3 +59,22 @@ def test_a_node_that_has_caught_up_needs_no_leader(world, follower):
     world.run(1_000)
 
     assert b"new" == world.client(follower).execute("GET a", within_ms=1)
+
+
+@pytest.mark.parametrize("has_empty_snapshot", [False, True])
+def test_a_node_without_a_leader_does_not_serve_an_empty_database(world, has_empty_snapshot):
+    leader, follower, _ = world.cluster(3, reads=ReadMode.LOCAL)
+    if has_empty_snapshot:
+        world.client(leader).execute("DEL a")
+        world.run(100)
+        assert OK == world.client(follower).execute("SNAPSHOT")
+    world.client(leader).execute("SET a 1")
+    world.run(100)
+    restart_without_peers(follower)
+    reader = world.client(follower)
+
+    replies = [reader.execute("GET a"), reader.execute("DBSIZE")]
+    follower.unreachable = False
+
+    assert [errors.LOADING] * 2 == replies
+    assert b"1" == reader.execute("GET a")
