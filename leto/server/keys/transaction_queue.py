@@ -85,6 +85,9 @@ class TransactionQueuer:
         kind = self._submitter.kind_of(connection, command, request)
         if kind is Kind.WRITE:
             rejection = connection.unless_held(self._admission.check_write(), request)
+            is_full = rejection is errors.LOCAL_DISK_FULL
+            if is_full and self._submitter.can_proxy_queued_write(connection, request):
+                return None
             if rejection is None and may_grow(request):
                 rejection = self._admission.check_space()
             return rejection

@@ -162,3 +162,25 @@ def test_a_reply_that_fits_no_frame_becomes_an_error(world, machines, monkeypatc
 
     assert "its reply is too large" in error.message
     assert b"old" == value
+
+
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_a_client_of_resp2_gets_the_same_replies_as_from_the_leader(
+    world, forwarding, is_transaction
+):
+    leader, follower = forwarding
+    filling = ["ZADD z 1 a 2 b", "HSET h f v", "XADD x 1-1 f v"]
+    commands = [
+        *["ZRANGE z 0 -1", "ZRANGE z 0 -1 WITHSCORES", "ZUNION 1 z WITHSCORES", "ZSCAN z 0"],
+        *["HRANDFIELD h 1 WITHVALUES", "HGETALL h", "XREAD STREAMS x 0", "ZPOPMIN z 2", "DEL x"],
+    ]
+    commands = ["MULTI", *commands, "EXEC"] if is_transaction else commands
+    follower.tell(DiskSpaceMeasured(0))
+    world.run(500)
+    replies = []
+
+    for machine in (leader, follower):
+        ask(world, world.client(leader), *filling)
+        replies.append(ask(world, world.client(machine), *commands))
+
+    assert replies[0] == replies[1]
