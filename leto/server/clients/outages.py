@@ -14,6 +14,8 @@ must not find a node that is half up. Celery exits if its keys work, but PUBLISH
 
 A follower with a full disk that holds no requests has a leader, but hears no news from it. After a
 few seconds, its blocked clients get an error, and it closes subscribers and client-side caches.
+In any other outage, a node that holds no requests keeps its connections, and has its clients empty
+their caches instead.
 
 Invariants:
     1. A held write is never sent to the log after either side has closed its connection.
@@ -29,7 +31,7 @@ from leto.server.log.errors import LOCAL_DISK_FULL
 from leto.server.log.pending import PendingReply
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping, Sized
 
     from leto.raft.types import Micros
     from leto.server.clients.connections import ClientConnection
@@ -125,3 +127,48 @@ class OutageMonitor:
                 client.blocked.unblock(LOCAL_DISK_FULL)
             if availability.misses_entries and _expects_pushes(client) and not client.closing:
                 client.drain_and_close()
+
+
+class CacheOutageMonitor:
+    """The poll that invalidates all client-side caches while a node misses the changes of keys.
+
+    It repeats that every few seconds, because stale reads can fill the caches again.
+
+    Args:
+        clients: The clients that use CLIENT TRACKING. The poll runs only while there are any.
+        invalidate_all: Tells them to empty their caches.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        availability: Availability,
+        clients: Sized,
+        invalidate_all: Callable[[], None],
+    ) -> None:
+        self._turn = host.turn
+        self._availability = availability
+        self._clients = clients
+        self._invalidate_all = invalidate_all
+        self._timer = Timer(host.timers, self._poll)
+        self._outdated_since: Micros | None = None
+
+    def start(self) -> None:
+        """Start polling if necessary. Call this when a client has enabled tracking."""
+        if self._timer.deadline is None:
+            self._outdated_since = None
+            self._timer.set_in(_POLL_INTERVAL_US)
+
+    def _poll(self) -> None:
+        if len(self._clients) == 0:
+            return
+        self._timer.set_in(_POLL_INTERVAL_US)
+        availability, now = self._availability, self._turn.now
+        is_left_to_outage_monitor = availability.holds_requests or availability.lacks_space_for_log
+        if is_left_to_outage_monitor or not availability.find_obstacle():
+            self._outdated_since = None
+        elif self._outdated_since is None:
+            self._outdated_since = now
+        elif now - self._outdated_since >= availability.short_wait_us:
+            self._outdated_since = now
+            self._invalidate_all()

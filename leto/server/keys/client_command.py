@@ -82,6 +82,7 @@ def _set_tracking(
     if current is not None:
         requested.keys = current.keys
     clients.tracking.enable(connection, requested)
+    clients.cache_outages.start()
     return OK
 
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from leto.resp import Reply, Request
 from leto.server.clients.client_table import ClientTable
 from leto.server.clients.connections import ClientConnection
+from leto.server.clients.outages import CacheOutageMonitor
 from leto.server.clients.pubsub import PubSub
 from leto.server.host.host import Host
 from leto.server.keys.interceptors import Interceptors
@@ -36,6 +37,9 @@ class KeyValueClientTable(ClientTable):
         )
         self.interceptors = interceptors
         self.tracking = tracking
+        self.cache_outages = CacheOutageMonitor(
+            host, router.availability, tracking.clients, tracking.invalidate_all
+        )
         self._router = router
         self._proxy = proxy
 

@@ -29,6 +29,7 @@ from leto_sim.systems.servers.checks.outages import (
     OutageChecker,
     closes_in_outages,
     closing_deadline_us,
+    invalidation_deadline_us,
 )
 from leto_sim.systems.servers.checks.reply_checker import ReplyChecker
 from leto_sim.systems.servers.checks.server_log import DURABLE_IS_RECOVERED, DurableLog, read_record
@@ -145,7 +146,10 @@ class ServerIncarnation:
         if closes_in_outages(scenario.limits):
             deadline_us = closing_deadline_us(scenario.limits, scenario.config)
             self.connection_checker.outages = OutageChecker(self, deadline_us)
-        # True if it has been a member without a leader after the wait for one at its start.
+        else:
+            deadline_us = invalidation_deadline_us(scenario.limits, scenario.config)
+            self.connection_checker.invalidation_deadline_us = deadline_us
+        # True if it has been a member with keys, but without a leader, after the wait at its start.
         self.may_serve_snapshot = False
         # The name of the log segment that was last written, and the decoder of its records.
         self._log_file: tuple[str, SegmentReader] = ("", SegmentReader(0))
@@ -301,12 +305,11 @@ class ServerIncarnation:
             outages.observe_leader()
         if status.leader is None and not self.may_serve_snapshot:
             wait_us = self._cluster.scenario.limits.reply_within_us * 3 // 4
-            self.may_serve_snapshot = (
-                self.server.status.uptime_us >= wait_us and status.was_admitted
-            )
-        outages = self.connection_checker.outages
-        if outages is not None and status.configuration.voters == (self.node_id,):
-            outages.on_contact()
+            has_waited = self.server.status.uptime_us >= wait_us and status.was_admitted
+            store = self.server.status.store
+            self.may_serve_snapshot = has_waited and store is not None and store.key_count > 0
+        if status.configuration.voters == (self.node_id,):
+            self.connection_checker.on_contact()
 
     def _check_invariants(self) -> None:
         try:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto.resp import OK, ErrorReply
+from leto.resp import OK, ErrorReply, Push, Simple
 from leto.server import Limits, OverloadPolicy, WriteMode
 from leto.server.admin.health import find_conditions, is_serving
 from leto.server.log import errors
@@ -332,3 +332,141 @@ def test_other_settings_give_errors_and_close_nothing(world, limits, policy):
     assert [errors.NO_LEADER] == after_three_seconds
     assert [errors.READ_TIMED_OUT] == after_four_seconds
     assert not any(client.is_closed for client in clients)
+
+
+FLUSH_CACHE = Push((b"invalidate", None))
+
+
+@pytest.mark.parametrize("position", [0, 1], ids=["leader", "follower"])
+@pytest.mark.parametrize("fault", ["loses_all", "holds_disk"])
+def test_by_default_a_node_that_cannot_serve_invalidates_whole_caches(world, position, fault):
+    machines = start(world, Limits())
+    machine = machines[position]
+    cache, subscriber = connect(world, machine, LISTENING[4], LISTENING[0])
+    world.run(100)
+    cache.received()
+
+    setattr(machine, fault, True)
+    connect(world, machines[2], ["SET other 1"])
+    world.run(2_500)
+    early_pushes = cache.received()
+    world.run(3_000)
+    pushes = cache.received()
+    heal(world, machine)
+    cache.received()
+    world.run(7_000)
+
+    assert ([], [FLUSH_CACHE], []) == (early_pushes, pushes, cache.received())
+    assert (False, False) == (cache.is_closed, subscriber.is_closed)
+
+
+def test_a_cache_that_stale_reads_fill_during_an_outage_is_invalidated_too(world):
+    machine = start(world, Limits())[1]
+    cut_off(world, machine)
+    world.run(7_000)
+    (cache,) = connect(world, machine, ["READONLY", *LISTENING[4]])
+
+    for _ in range(2):
+        cache.received()
+        cache.execute("GET b")
+        world.run(3_300)
+
+        assert FLUSH_CACHE in cache.received()
+
+
+def test_a_learner_that_is_cut_off_invalidates_whole_caches(world):
+    leader, _, learner = start(world, Limits())
+    assert OK == world.client(leader).execute("RAFT ROLE id3 LEARNER")
+    (cache,) = connect(world, learner, LISTENING[4])
+    world.run(100)
+
+    learner.loses_all = True
+    world.run(5_000)
+
+    assert FLUSH_CACHE in cache.received()
+
+
+@pytest.mark.parametrize("limits", [Limits(), RECOMMENDED], ids=["default", "recommended"])
+@pytest.mark.parametrize("first_full", [0, 2], ids=["all", "one follower"])
+def test_a_full_follower_passes_on_a_transaction_that_adds_no_data(world, limits, first_full):
+    machines = start(world, limits)
+    fill_disk(world, machines[2])
+    assert OK == world.client(machines[0]).execute("MSET a 1 b 2")
+    fill_disk(world, *machines[first_full:])
+    world.run(3_000)
+    client = world.client(machines[2])
+
+    client.send("MULTI", "GET a", "EXEC", "MULTI", "DEL a", "SELECT 1", "EXISTS b", "EXEC", "GET b")
+    world.run(500)
+
+    replies = [reply for reply in client.received() if not isinstance(reply, Simple)]
+    assert [(b"1",), (1, OK, 0), None] == replies
+    assert (None, b"2") == world.client(machines[0]).execute("MGET a b")
+
+
+@pytest.mark.parametrize("adding", ["INCR c", WAITING[3][0]], ids=["command", "script"])
+def test_a_full_follower_passes_on_no_part_of_a_transaction_that_may_add_data(world, adding):
+    leader, full, _ = start(world, Limits())
+    assert OK == world.client(leader).execute("SET a 1")
+    fill_disk(world, full)
+
+    clients = connect(world, full, ["MULTI", "DEL a", adding, "EXEC"])
+    world.run(500)
+
+    assert errors.LOCAL_DISK_FULL.message in errors_of(clients)[0].message
+    assert (b"1", None) == world.client(leader).execute("MGET a c")
+
+
+def test_a_transaction_that_was_queued_before_the_disk_filled_adds_no_data(world):
+    leader, full, _ = start(world, Limits())
+    (client,) = connect(world, full, ["MULTI", "INCR c"])
+    client.received()
+    fill_disk(world, full)
+
+    assert "MISCONF" in client.execute("EXEC").message
+    assert world.client(leader).execute("GET c") is None
+
+
+def test_a_transaction_with_a_script_at_a_full_follower_deletes_or_is_closed(world):
+    leader, full, _ = start(world)
+    assert OK == world.client(leader).execute("MSET a 1 b 1")
+    fill_disk(world, full)
+
+    deleting, adding = connect(
+        world,
+        full,
+        ["MULTI", "EVAL return(redis.call('DEL','a')) 0", "EXEC"],
+        ["MULTI", "DEL b", *WAITING[3], "EXEC"],
+    )
+    world.run(500)
+
+    assert (1,) == deleting.received()[-1]
+    assert ([], True) == (errors_of([adding]), adding.is_closed)
+    assert (None, b"1", None) == world.client(leader).execute("MGET a b c")
+
+
+def test_a_full_follower_passes_on_a_large_transaction(world):
+    leader, full, _ = start(world, Limits())
+    assert OK == world.client(leader).execute("SET key1499 1")
+    fill_disk(world, full)
+
+    (client,) = connect(world, full, ["MULTI", *[f"DEL key{n}" for n in range(1_500)], "EXEC"])
+    world.run(500)
+
+    assert (*[0] * 1_499, 1) == client.received()[-1]
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_full_follower_heeds_watched_keys(world, is_changed):
+    leader, full, _ = start(world, Limits())
+    assert OK == world.client(leader).execute("MSET a 1 b 1")
+    (client,) = connect(world, full, ["WATCH b", "MULTI", "DEL a"])
+    world.run(100)
+    client.received()
+    fill_disk(world, full)
+    if is_changed:
+        world.client(leader).execute("SET b 2")
+
+    client.execute("EXEC")
+
+    assert is_changed == world.client(leader).execute("EXISTS a")

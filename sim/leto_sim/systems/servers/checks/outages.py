@@ -1,4 +1,7 @@
-"""Checks of a server with the recommended settings, which must fail like a Redis that is down.
+"""Checks of a server that cannot serve.
+
+With the recommended settings, it must fail like a Redis that is down. With others, it must still
+invalidate its clients' caches.
 
 The server counts as cut off while it needs other nodes, and receives no bytes from any.
 """
@@ -18,6 +21,7 @@ from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.world.time import SECOND, format_duration
 
 CUT_OFF_NODE_CLOSES: Final = "a node that is cut off keeps no waiting client"
+CUT_OFF_NODE_INVALIDATES: Final = "a node that is cut off lets no client keep its cache"
 NO_OUTAGE_ERRORS: Final = "an application gets a closed connection in place of an outage's error"
 
 _OUTAGE_CODES: Final = ("CLUSTERDOWN ", "UNKNOWN ", "LOADING ", "BUSY ")
@@ -36,6 +40,11 @@ def closing_deadline_us(limits: Limits, config: Config) -> Micros:
     return limits.leader_wait_us + 3 * config.election_timeout_max_us + 3 * SECOND
 
 
+def invalidation_deadline_us(limits: Limits, config: Config) -> Micros:
+    """Return how long any other server that is cut off may leave a client's cache alone."""
+    return limits.reply_within_us + 3 * config.election_timeout_max_us + 3 * SECOND
+
+
 def uses_data(request: Request) -> bool:
     """Return whether a request is an application's, as opposed to an operator's."""
     command = command_for(request) if request else None
@@ -46,30 +55,21 @@ def uses_data(request: Request) -> bool:
 
 @attrs.define(eq=False)
 class OutageChecker:
-    """The time for which one server has been cut off, and the rules for its applications."""
+    """The rules for the applications of a server with the recommended settings."""
 
     _node: ObservedNode
     _deadline_us: Micros
-    _cut_off_us: Micros = 0  # without the time in which the process was paused
     may_reject_for_space: bool = False  # its leader has rejected writes for that reason too
-
-    def on_contact(self) -> None:
-        """Note that the server is not cut off, or needs no other node."""
-        self._cut_off_us = 0
 
     def observe_leader(self) -> None:
         """Note whether the whole cluster is full, so that no other node could do better."""
         self.may_reject_for_space |= self._node.status.does_leader_lack_space
 
-    def advance(self, elapsed_us: Micros) -> None:
-        """Add time in which the server has been running."""
-        self._cut_off_us += elapsed_us
-
-    def check_waiting_client(self, last_command: str) -> None:
+    def check_waiting_client(self, last_command: str, cut_off_us: Micros) -> None:
         """Check that the server may still have a client that waits for news from the log."""
-        if self._cut_off_us > self._deadline_us:
+        if cut_off_us > self._deadline_us:
             message = (
-                f"has been cut off for {format_duration(self._cut_off_us)}, and keeps a waiting"
+                f"has been cut off for {format_duration(cut_off_us)}, and keeps a waiting"
                 f" client, whose last command was {last_command}"
             )
             raise node_violation(CUT_OFF_NODE_CLOSES, self._node, message)
