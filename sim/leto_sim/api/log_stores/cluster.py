@@ -14,22 +14,20 @@ import attrs
 from leto.raft import Config, Node
 from leto.raft import actions as act
 from leto.raft import events as ev
-from leto.raft.configuration import ChangeAddress, Configuration, Member
+from leto.raft.configuration import AddMember, ChangeAddress, Configuration, Member, RemoveMember
 from leto.raft.entries import SnapshotMark
 from leto.raft.types import EntryId, Micros, NodeId
 from leto_sim.api.log_stores.checked_store import CheckedStore
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import SECOND
 
+
+def _member(node_id: NodeId) -> Member:
+    return Member(node_id=node_id, name=f"id{node_id}", address=f"host{node_id}:1")
+
+
 NODE_IDS: Final = (NodeId(1), NodeId(2), NodeId(3))
-INITIAL_SNAPSHOT: Final = SnapshotMark(
-    configuration=Configuration(
-        tuple(
-            Member(node_id=node_id, name=f"id{node_id}", address=f"host{node_id}:1")
-            for node_id in NODE_IDS
-        )
-    )
-)
+INITIAL_SNAPSHOT: Final = SnapshotMark(configuration=Configuration(tuple(map(_member, NODE_IDS))))
 _CONFIG: Final = Config(snapshot_chunk_bytes=1_000, trailing_entries=2)
 _SNAPSHOT_SIZES: Final = range(2_000, 3_500, 250)  # some are whole numbers of chunks
 _COMMAND_SIZES: Final = (0, 1, 20, 20, 5_000)
@@ -50,12 +48,13 @@ class StoreCluster:
         self._request_ids = count(1)
         self._events: deque[tuple[NodeId, ev.Event]] = deque()
         self._isolated: NodeId | None = None
+        self._snapshots_while_receiving = False
         self._nodes: dict[NodeId, Node] = {}
         for node_id in stores:
             self._restart(node_id)
 
     def run(self) -> None:
-        """Let a follower and a leader miss entries, each with and without a snapshot."""
+        """Let a follower and a leader miss entries, with and without a snapshot, and one rejoin."""
         episodes = [
             (isolates_the_leader, with_snapshot)
             for isolates_the_leader in (False, True)
@@ -64,6 +63,7 @@ class StoreCluster:
         self._rng.shuffle(episodes)
         for isolates_leader, takes_snapshot in episodes:
             self._run_episode(isolates_leader=isolates_leader, takes_snapshot=takes_snapshot)
+        self._rejoin_from_snapshot()
         for node_id in self._stores:
             self._restart(node_id)
 
@@ -90,6 +90,31 @@ class StoreCluster:
         self._isolated = None
         self._run_until(self._is_converged)
 
+    def _rejoin_from_snapshot(self) -> None:
+        """Remove an isolated follower, and add it again after a snapshot that does not name it.
+
+        That snapshot replaces its log, so only `HardState.was_admitted` shows that it was a member.
+        While the snapshot arrives, the follower takes one of its own, and compacts its store.
+        """
+        self._propose(self._await_leader(), 1)
+        self._run_until(self._is_converged)
+        leader = self._await_leader()
+        follower = self._isolated = self._rng.choice([n for n in self._nodes if n != leader])
+        self._set_membership(follower, is_member=False)
+        self._propose(self._await_leader(), 4)
+        for node_id in self._connected:
+            self._deliver(node_id, ev.SnapshotRequested(next(self._request_ids)))
+        self._isolated, self._snapshots_while_receiving = None, True
+        self._set_membership(follower, is_member=True)
+
+    def _set_membership(self, node_id: NodeId, *, is_member: bool) -> None:
+        """Add or remove a node. A restart may lose the request, which is then repeated."""
+        change = AddMember(_member(node_id)) if is_member else RemoveMember(node_id)
+        while self._nodes[self._await_leader()].status.configuration.is_voter(node_id) != is_member:
+            request = ev.ChangeRequested(next(self._request_ids), (change,))
+            self._deliver(self._await_leader(), request)
+            self._run_until(self._is_converged)
+
     @property
     def _connected(self) -> list[NodeId]:
         """The ids of all nodes except the one that is isolated."""
@@ -105,8 +130,8 @@ class StoreCluster:
         return self._ready_leaders()[0]
 
     def _is_converged(self) -> bool:
-        """Return whether there is a leader, and all nodes have logged and applied equally far."""
-        statuses = [node.status for node in self._nodes.values()]
+        """Return whether there is a leader, and the connected nodes have got equally far."""
+        statuses = [self._nodes[node_id].status for node_id in self._connected]
         positions = {(status.last_log, status.last_applied) for status in statuses}
         return len(positions) == 1 and bool(self._ready_leaders())
 
@@ -156,6 +181,9 @@ class StoreCluster:
                 return ev.Applied(entries[-1].id.index)
             case act.Write(seq=seq):
                 store.write(action)
+                if action.chunk is not None and self._snapshots_while_receiving:
+                    request = ev.SnapshotRequested(next(self._request_ids))
+                    self._events.appendleft((node_id, request))
                 return ev.Written(seq)
             case act.TakeSnapshot(last_included=last_included):
                 return store.save_snapshot(last_included, self._snapshot_content_at(last_included))
