@@ -4,18 +4,26 @@ import re
 from pathlib import Path
 from typing import get_args
 
+import pytest
+
 from leto.raft import actions, events
+from tests.support.type_checks import mypy_errors
 
 PAGE = (Path(__file__).parents[2] / "docs/tutorial/write-a-driver.md").read_text()
+PROGRAM = "\n".join(re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL))
 
 
 def test_the_program_prints_what_the_page_shows(capsys):
-    program = "\n".join(re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL))
     [shown] = re.findall(r"prints:\n\n```text\n(.*?)```", PAGE, re.DOTALL)
 
-    exec(program, {})
+    exec(PROGRAM, {})
 
     assert shown == capsys.readouterr().out
+
+
+@pytest.mark.extended
+def test_the_program_passes_a_strict_type_check(tmp_path):
+    assert {} == mypy_errors(PROGRAM, tmp_path)
 
 
 def test_every_event_and_action_is_in_the_tables():
