@@ -6,10 +6,42 @@ coroutines into blocking calls.
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from leto_adapters.client.cluster import DEFAULT_TIMEOUT_S, Cluster, connect
-from leto_adapters.threads import BlockingProxy, LoopThread
+from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
+
+T = TypeVar("T")
+
+if TYPE_CHECKING:
+    from leto_adapters.client.primitives import Job, Queue
+
+    class _BlockingQueue(BlockingProxy[Queue[T]]):
+        """The type of the proxy for a `Queue`."""
+
+        def job(
+            self, *, ttl_s: float = 30, timeout_s: float | None = None
+        ) -> BlockingContext[Job[T]]:
+            """Return a context manager that claims the next job; see `Queue.job`."""
+
+
+class _BlockingCluster(BlockingProxy[Cluster]):
+    """The proxy for a `Cluster`."""
+
+    if TYPE_CHECKING:  # at run time, `__getattr__` forwards these like any other
+
+        def lock(
+            self, name: str, *, ttl_s: float = 10, timeout_s: float | None = None
+        ) -> BlockingContext[int]:
+            """Return a context manager that holds a distributed lock; see `Cluster.lock`."""
+
+        def lead(
+            self, name: str, *, ttl_s: float = 10, timeout_s: float | None = None
+        ) -> BlockingContext[int]:
+            """Return a context manager that leads an election; see `Cluster.lead`."""
+
+        def queue(self, name: str, kind: type[T]) -> _BlockingQueue[T]:
+            """Return the job queue that is stored in the key `name`; see `Cluster.queue`."""
 
 
 @contextmanager
@@ -19,7 +51,7 @@ def connect_blocking(
     name: str | None = None,
     patience_s: float = DEFAULT_TIMEOUT_S,
     **options: Any,  # noqa: ANN401 - passed to redis-py
-) -> Iterator[BlockingProxy[Cluster]]:
+) -> Iterator[_BlockingCluster]:
     """Connect to a cluster for the duration of a `with` block.
 
     Args:
@@ -39,4 +71,4 @@ def connect_blocking(
     loop = LoopThread(RuntimeError("the connection was closed"))
     with closing(loop):
         cluster = loop.open(connect(addresses, name=name, patience_s=patience_s, **options))
-        yield BlockingProxy(cluster, loop)
+        yield _BlockingCluster(cluster, loop)

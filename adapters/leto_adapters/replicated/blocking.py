@@ -8,7 +8,7 @@ import atexit
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import Any, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeVar, Unpack, overload
 
 from leto.raft.events import ReadPolicy
 from leto.server.program import NodeStopped
@@ -16,10 +16,35 @@ from leto_adapters.node_options import NodeKeywords, spell_out_options
 from leto_adapters.replicated.objects import ReplicatedObject
 from leto_adapters.replicated.start_context import StartContext
 from leto_adapters.replicated.startup import JOIN_TIMEOUT_S, replicate
-from leto_adapters.threads import BlockingProxy, LoopThread
+from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 
 ResultT = TypeVar("ResultT")
 SharedT = TypeVar("SharedT", bound=ReplicatedObject)
+
+if TYPE_CHECKING:
+    from leto_adapters.replicated.ready_made import Job, Queue
+
+    TargetT_co = TypeVar("TargetT_co", covariant=True)
+
+    class _ProxyOf(Protocol[TargetT_co]):
+        """A proxy of this type or of a subclass."""
+
+        @property
+        def _target(self) -> TargetT_co: ...
+
+    class _JobMethod(Protocol[ResultT]):
+        def __call__(
+            self, *, ttl_s: float = 30, timeout_s: float | None = None
+        ) -> BlockingContext[Job[ResultT]]: ...
+
+    class _JobAttribute:
+        """The type of `Blocking.job`. Other machines than queues may use that name for anything."""
+
+        @overload
+        def __get__(self, proxy: _ProxyOf[Queue[ResultT]], _: object) -> _JobMethod[ResultT]: ...
+        @overload
+        def __get__(self, proxy: object, _: object) -> Any: ...  # noqa: ANN401 - as `__getattr__`
+        def __get__(self, proxy: object, _: object) -> Any: ...
 
 
 @spell_out_options
@@ -82,6 +107,19 @@ class Blocking(BlockingProxy[SharedT]):
         """Return the machine's attribute, and warn if commands get another request's context."""
         self._start_context.warn_if_caller_differs()
         return super().__getattr__(name)
+
+    if TYPE_CHECKING:  # at run time, `__getattr__` forwards these like any other
+        job = _JobAttribute()
+
+        def lock(
+            self, name: str, *, ttl_s: float = 10, timeout_s: float | None = None
+        ) -> BlockingContext[int]:
+            """Return a context manager that holds a distributed lock; see `Machine.lock`."""
+
+        def lead(
+            self, name: str = "", *, ttl_s: float = 10, timeout_s: float | None = None
+        ) -> BlockingContext[int]:
+            """Return a context manager that leads an election; see `Machine.lead`."""
 
     def read(
         self,
