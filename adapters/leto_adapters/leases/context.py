@@ -19,9 +19,19 @@ TTL_MIN_S: Final = 0.5
 _ANSWER_TIMEOUT_MIN_S: Final = 2.0  # how long a request may take, however short `timeout_s` is
 _HURRIED_RELEASE_TIMEOUT_S: Final = 1.0
 
+# The reasons for `LeaseUnavailable`.
+_TAKEN: Final = "the cluster has answered that another host holds it, or is next in line"
+_NO_JOB: Final = "the cluster has answered that no job is waiting"
+_TOO_SLOW: Final = "the cluster has answered, but too slowly for this ttl_s"
+_NO_ANSWER: Final = "the cluster has not answered, so it may be free"
+_TAKEN_LOCALLY: Final = "the cluster was not asked, because this process holds it or waits for it"
+
 
 class LeaseUnavailable(TimeoutError):
-    """The error for a lock, leadership or job that was not acquired within `timeout_s`."""
+    """The error for a lock, leadership or job that was not acquired within `timeout_s`.
+
+    Its message says whether the cluster has answered.
+    """
 
 
 # Only one task per event loop competes for a lease at a time. This avoids a thundering herd of
@@ -73,7 +83,7 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], Generic[ResultT]):
         If several tasks are in blocks of this context, each of them learns about its own.
         """
         leases = self._leases_of_caller()
-        return bool(leases) and all(lease.is_valid for lease in leases)
+        return bool(leases) and all(lease.is_valid and not lease.is_inherited for lease in leases)
 
     async def __aenter__(self) -> ResultT:
         """Wait for the lease, and return the value for the block: a fencing token or a job.
@@ -125,7 +135,7 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], Generic[ResultT]):
         key = id(self._owner), self._name, id(asyncio.get_running_loop())
         local_lock = _local_locks.setdefault(key, asyncio.Lock())
         try:
-            await self._wait_at_most(deadline_s - now_s(), local_lock.acquire())
+            await self._wait_at_most(deadline_s - now_s(), local_lock.acquire(), _TAKEN_LOCALLY)
         except LeaseUnavailable:
             if self._is_exclusive:
                 raise
@@ -142,7 +152,7 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], Generic[ResultT]):
                     value, requested_at_s = await self._renew_late_grant(claim, value, deadline_s)
             except LeaseLost:
                 await self._release(claim, Outcome.NOT_STARTED, is_hurried=True)
-                self._check_deadline(deadline_s)
+                self._check_deadline(deadline_s, _TOO_SLOW)
             except BaseException:  # the cluster may have granted the lease anyway
                 await self._release(claim, Outcome.NOT_STARTED, is_hurried=True)
                 raise
@@ -153,13 +163,14 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], Generic[ResultT]):
         self, claim: Claim[ResultT], deadline_s: float
     ) -> tuple[ResultT, float]:
         """Return the value of the lease, and the time of the request that has acquired it."""
+        reason = _TAKEN if self._is_exclusive else _NO_JOB
         while True:
             requested_at_s = now_s()
             value = await self._request(claim.try_acquire(), deadline_s)
             if value is not None:
                 return value, requested_at_s
-            self._check_deadline(deadline_s)
-            await self._wait_at_most(deadline_s - now_s(), claim.wait_until_free())
+            self._check_deadline(deadline_s, reason)
+            await self._wait_at_most(deadline_s - now_s(), claim.wait_until_free(), reason)
 
     async def _renew_late_grant(
         self, claim: Claim[ResultT], value: ResultT, deadline_s: float
@@ -180,12 +191,13 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], Generic[ResultT]):
                 )
             if remaining_s > 0:
                 return renewed, requested_at_s
-            self._check_deadline(deadline_s)
+            self._check_deadline(deadline_s, _TOO_SLOW)
 
     async def _request(self, request: Awaitable[T], deadline_s: float) -> T:
-        return await self._wait_at_most(max(deadline_s - now_s(), _ANSWER_TIMEOUT_MIN_S), request)
+        limit_s = max(deadline_s - now_s(), _ANSWER_TIMEOUT_MIN_S)
+        return await self._wait_at_most(limit_s, request, _NO_ANSWER)
 
-    async def _wait_at_most(self, limit_s: float, awaitable: Awaitable[T]) -> T:
+    async def _wait_at_most(self, limit_s: float, awaitable: Awaitable[T], reason: str) -> T:
         if limit_s == math.inf:
             return await awaitable
         timeout = asyncio.timeout(limit_s)
@@ -194,16 +206,16 @@ class LeaseContext(AbstractAsyncContextManager[ResultT], Generic[ResultT]):
                 return await awaitable
         except TimeoutError:
             if timeout.expired():
-                raise self._unavailable_error() from None
+                raise self._unavailable_error(reason) from None
             raise
 
-    def _check_deadline(self, deadline_s: float) -> None:
+    def _check_deadline(self, deadline_s: float, reason: str) -> None:
         if now_s() >= deadline_s:
-            raise self._unavailable_error()
+            raise self._unavailable_error(reason)
 
-    def _unavailable_error(self) -> LeaseUnavailable:
+    def _unavailable_error(self, reason: str) -> LeaseUnavailable:
         return LeaseUnavailable(
-            f"the lease of {self._name!r} was not acquired within {self._timeout_s:g} s"
+            f"the lease of {self._name!r} was not acquired within {self._timeout_s:g} s: {reason}"
         )
 
     async def _release(self, claim: Claim[ResultT], outcome: Outcome, *, is_hurried: bool) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import os
 import threading
 import time
 from typing import Any, Final, Generic, TypeVar
@@ -64,7 +65,7 @@ class Lease(Generic[ResultT]):
         assert task is not None, "a block runs in a task"
         self.claim, self.task = claim, task
         self.is_abandoned = False
-        self._name = name
+        self._name, self._process_id = name, os.getpid()
         self._requested_at_s = requested_at_s  # of the last request that has succeeded
         self._loss_reason: str | None = None
         self._loss_lock = threading.Lock()
@@ -87,6 +88,11 @@ class Lease(Generic[ResultT]):
         if self.remaining_s <= 0:
             self._record_loss(f"it was not renewed within {self.claim.ttl_ms / 1000:g} s")
         return self._loss_reason is None
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in the child of a fork, which does not learn when its parent releases the lease."""
+        return os.getpid() != self._process_id
 
     def check(self) -> None:
         """Raise `LeaseLost` if the lease is lost."""

@@ -123,7 +123,9 @@ async def test_no_job_is_reported_as_done_on_a_guess(store):
 async def test_a_wait_ends_at_its_limit_and_is_withdrawn(store, timeout_s, tries):
     store.is_free = False
 
-    with pytest.raises(LeaseUnavailable, match=f"'stock' was not acquired within {timeout_s} s"):
+    with pytest.raises(
+        LeaseUnavailable, match=f"'stock' .* {timeout_s} s: the cluster has answered"
+    ):
         await hold(store.lock(timeout_s=timeout_s))
 
     assert [*["acquire"] * tries, "NOT_STARTED"] == store.requests
@@ -134,13 +136,13 @@ async def test_one_try_waits_for_its_answer_but_not_for_the_end_of_an_outage(sto
 
     assert 1 == await hold(store.lock(timeout_s=0))
     async with asyncio.timeout(3.1):  # as the reference says
-        with pytest.raises(LeaseUnavailable):
+        with pytest.raises(LeaseUnavailable, match="the cluster has not answered"):
             await hold(store.lock(ttl_s=60, timeout_s=0))
 
 
 async def test_one_try_fails_beside_a_local_holder_but_not_beside_a_local_worker(store):
     async with store.lock():
-        with pytest.raises(LeaseUnavailable):
+        with pytest.raises(LeaseUnavailable, match="the cluster was not asked"):
             await hold(store.lock(timeout_s=0))
 
     assert [2, 3] == sorted(await asyncio.gather(*(hold(store.job(timeout_s=0)) for _ in "ab")))
