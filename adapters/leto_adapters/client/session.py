@@ -2,10 +2,16 @@
 
 A command is sent to one node after another until one replies. Each write carries a session id and a
 sequence number (§6.3), so the cluster recognizes a retry and returns the original reply.
+
+A frozen node keeps its port open, and a caller may give up long before the socket's timeout. So
+the session records for how long its node has been silent, across the commands that were cancelled.
 """
 
 import asyncio
 import itertools
+import math
+import os
+import time
 from collections.abc import Sequence
 from typing import Any, Final
 
@@ -20,9 +26,12 @@ from redis.exceptions import (
 )
 
 from leto.kv.sharding.slots import shard_first_slot_of_session, slot_of
+from leto.server.program import Refused
 from leto.sessions.epochs import token_floor
 
 RETRY_S: Final = 0.05
+_SILENCE_MAX_S: Final = 0.5  # after that, a cancelled command makes the session leave its node
+_FIRST_HANDSHAKE_TIMEOUT_S: Final = 1.0  # half of the time that a lock's single try has
 COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # per session
 TOKEN_FLOOR: Final = object()
 """A placeholder argument of `Session.write`.
@@ -77,6 +86,10 @@ class Session:
         self._all_nodes = nodes
         self._node_cycle = itertools.cycle(nodes)
         self._node = next(self._node_cycle)
+        self._untried_nodes = list(nodes)
+        self._answered_at_s = -math.inf  # when the current node last answered
+        self._silent_since_s = math.inf  # since when it has left cancelled commands unanswered
+        self._process_id: int | None = None  # of the process that has sent the first command
         self._timeout_s = timeout_s
         self._session_by_shard: dict[int, int] = {}  # session ids
         self._shard_by_slot: dict[int, int] = {}  # learned from NOSESSION errors
@@ -87,6 +100,7 @@ class Session:
 
     async def read(self, *command: Any) -> Any:  # noqa: ANN401 - untyped in redis-py
         """Send a command that is safe to repeat, and return its reply."""
+        self._check_process()
         reply, _ = await self._send_with_retry(command)
         return reply
 
@@ -101,6 +115,7 @@ class Session:
             NoAnswer: No node replied in time.
             Unknown: The session ended after an attempt that may have been applied.
         """
+        self._check_process()
         redis_key = str(command[3] if command[0] == "EVAL" else command[1]).encode()
         async with self._in_flight_limit:
             while True:
@@ -126,9 +141,20 @@ class Session:
                     raise Unknown(str(reply))
 
     async def close(self) -> None:
-        """Close the connections to all nodes."""
-        for node in self._all_nodes:
-            await node.aclose()
+        """Close the connections to all nodes, unless they belong to the parent process."""
+        if not self._is_inherited:
+            for node in self._all_nodes:
+                await node.aclose()
+
+    @property
+    def _is_inherited(self) -> bool:
+        return self._process_id not in {None, os.getpid()}
+
+    def _check_process(self) -> None:
+        """Raise `Refused` in a forked child, whose writes would share its parent's numbers."""
+        if self._is_inherited:
+            raise Refused("the connection belongs to the parent process: connect after the fork")
+        self._process_id = self._process_id or os.getpid()
 
     async def _ensure_session(self, key: bytes) -> int:
         """Return the session id for `key`, registering the first session if there is none."""
@@ -180,9 +206,9 @@ class Session:
         try:
             async with timeout:
                 while True:
-                    node: Any = self._node
+                    node = self._node
                     try:
-                        return await node.execute_command(*command), may_have_executed
+                        return await self._send(node, command), may_have_executed
                     except _TRANSIENT_ERRORS as error:
                         last_error = error
                     except ResponseError as error:
@@ -192,8 +218,7 @@ class Session:
                             raise
                         last_error = error
                     may_have_executed = may_have_executed or not _is_redirect(last_error)
-                    if self._node is node:  # a concurrent command may have switched nodes already
-                        self._node = next(self._node_cycle)
+                    self._leave(node)
                     await asyncio.sleep(RETRY_S)
         except asyncio.TimeoutError:  # noqa: UP041 - the import from redis-py shadows the builtin
             if not timeout.expired():
@@ -201,6 +226,54 @@ class Session:
             raise NoAnswer(
                 f"no node has answered in {self._timeout_s:g} s: {last_error}"
             ) from last_error
+
+    async def _send(self, node: redis.asyncio.Redis, command: Sequence[Any]) -> Any:  # noqa: ANN401 - untyped in redis-py
+        """Send a command to one node, and note whether that answers before the caller gives up."""
+        sent_at_s = time.monotonic()
+        try:
+            if node in self._untried_nodes:
+                await self._connect_first_time(node)
+            reply = await node.execute_command(*command)  # type: ignore[no-untyped-call]  # in redis-py
+        except asyncio.CancelledError:
+            self._on_unanswered(node, sent_at_s)
+            raise
+        except ResponseError:
+            self._on_answer(node)
+            raise
+        self._on_answer(node)
+        return reply
+
+    async def _connect_first_time(self, node: redis.asyncio.Redis) -> None:
+        """Open a node's first connection, but wait only briefly if other nodes are left to try.
+
+        A program that makes one attempt and exits, such as a cron job, would otherwise never get
+        past a frozen node at the start of its list.
+        """
+        self._untried_nodes.remove(node)
+        if not self._untried_nodes:
+            return
+        client = node.client()  # it takes a connection from the node's pool, and then returns it
+        try:
+            async with asyncio.timeout(_FIRST_HANDSHAKE_TIMEOUT_S):
+                await client.initialize()
+        except asyncio.TimeoutError:  # noqa: UP041 - the import from redis-py shadows the builtin
+            raise TimeoutError("a node has not answered the handshake") from None
+        await client.aclose(close_connection_pool=False)
+
+    def _on_answer(self, node: redis.asyncio.Redis) -> None:
+        if node is self._node:
+            self._answered_at_s, self._silent_since_s = time.monotonic(), math.inf
+
+    def _on_unanswered(self, node: redis.asyncio.Redis, sent_at_s: float) -> None:
+        if node is self._node:
+            self._silent_since_s = min(self._silent_since_s, max(sent_at_s, self._answered_at_s))
+            if time.monotonic() - self._silent_since_s >= _SILENCE_MAX_S:
+                self._leave(node)
+
+    def _leave(self, node: redis.asyncio.Redis) -> None:
+        if node is self._node:  # a concurrent command may have switched nodes already
+            self._node = next(self._node_cycle)
+            self._answered_at_s, self._silent_since_s = -math.inf, math.inf
 
 
 def _is_redirect(error: Exception) -> bool:
