@@ -31,6 +31,7 @@ Libraries for programs:
   SQLite's C functions with `sqlite_api`
 - `client`: locks, queues and counters on a cluster
 - `leases` and `threads`: the lease renewal and the blocking wrappers that both libraries use
+- `forks`: keeps the descriptors of their nodes and connections from child processes
 - `driving`: building blocks for your own driver around `leto.raft.Node`
 - `certificates`, `directory`, `disk` and `listening`: the stable names of `network` and `runtime`
 """

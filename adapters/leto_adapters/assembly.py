@@ -25,6 +25,7 @@ from leto.server.server import Server
 from leto.server.settings import Settings
 from leto.server.world import ProcessUsage, Stop
 from leto_adapters.archive.settings import ArchiveSettings
+from leto_adapters.forks import keep_from_children
 from leto_adapters.network.certificates import Tls
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.runtime.driver import Listeners, Runtime
@@ -80,6 +81,8 @@ class AssembledNode:
         clock: Callable[[], Micros] | None = None,
     ) -> None:
         self._http_sockets = services.http_sockets
+        for http_socket in self._http_sockets:
+            keep_from_children(http_socket, lambda sock: [sock.fileno()])
         self._archiver = self._create_archiver(services.archive, directory)
         observer = None if self._archiver is None else self._archiver.on_applied
         rng = random.Random(os.urandom(32))  # for ids and jitter, not for cryptographic keys

@@ -12,7 +12,7 @@ Modules, in reading order:
 - `session`: retries on other nodes, with each write applied at most once
 - `scripts`: the Lua scripts that make lock and queue operations atomic
 - `blocking`: the same API for threads
-- `connection`: the detection of connections that were reset while they were idle
+- `connection`: the handling of resets, slow DNS and forks in a connection
 """
 
 from leto_adapters.client.blocking import connect_blocking

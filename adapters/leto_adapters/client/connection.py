@@ -1,4 +1,4 @@
-"""Connections of redis-py that survive slow DNS, and report resets alike on every Python."""
+"""Connections of redis-py that survive slow DNS and forks, and report resets on every Python."""
 
 from collections.abc import Mapping
 from contextlib import suppress
@@ -7,6 +7,7 @@ from typing import Any
 import redis.asyncio
 
 from leto.server.addresses import Address
+from leto_adapters.forks import descriptor_of, keep_from_children
 from leto_adapters.network.resolver import CannotResolve, Resolver
 
 
@@ -29,6 +30,20 @@ def detect_resets(client: redis.asyncio.Redis) -> None:
     pool = client.connection_pool
     if pool.connection_class is redis.asyncio.Connection:
         pool.connection_class = _CheckedConnection
+
+
+class _PrivateConnection(redis.asyncio.connection.AbstractConnection):
+    """A mixin for any connection, whose socket the child of a fork gives up."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 - passed on
+        super().__init__(*arguments, **options)
+        keep_from_children(self, lambda connection: [descriptor_of(connection._writer)])  # noqa: SLF001
+
+
+def keep_sockets_from_children(client: redis.asyncio.Redis) -> None:
+    """Keep a forked child from closing the connections of a new client, or holding them open."""
+    pool = client.connection_pool
+    pool.connection_class = type("Connection", (_PrivateConnection, pool.connection_class), {})
 
 
 class _ResolvingConnection(redis.asyncio.Connection):

@@ -51,6 +51,7 @@ from leto.server.program.change_log import Position
 from leto.server.program.replicated_machine import ReplicatedMachine
 from leto.server.program.watchers import Watchers
 from leto.server.world import Stop
+from leto_adapters.forks import descriptor_of, keep_from_children
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.machine import Machine, attach_caller
 from leto_adapters.replicated.node import RETRY_S, NodeHandle, ReplicatedNode, cancel_when_stopped
@@ -324,6 +325,7 @@ class RemoteNode(NodeHandle[Any]):
         that the node sends first, which an E frame ends, and then handle the other frames in order.
         Requests that are still pending from a previous connection are failed.
         """
+        keep_from_children(writer, lambda writer: [descriptor_of(writer)])
         self._machine.begin_restore()
         writer.write(encode_frame(b"L", _SUBSCRIBE_REQUEST_ID, ReadPolicy.INDEX.value.encode()))
         try:
@@ -525,6 +527,7 @@ async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[No
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve one worker, and keep a future in `connections` that completes when it is done."""
+        keep_from_children(writer, lambda writer: [descriptor_of(writer)])
         closed = connections[writer] = asyncio.get_running_loop().create_future()
         try:
             await WorkerConnection(replicated_machine, local_node, writer).serve(reader)
@@ -532,7 +535,9 @@ async def _serve_workers(machine: Machine, directory: Path) -> AsyncGenerator[No
             del connections[writer]
             closed.set_result(None)
 
-    server = await asyncio.start_server(serve, sock=listen_in(directory, SOCKET_NAME))
+    listener = listen_in(directory, SOCKET_NAME)
+    keep_from_children(listener, lambda sock: [sock.fileno()])
+    server = await asyncio.start_server(serve, sock=listener)
     try:
         yield
     finally:

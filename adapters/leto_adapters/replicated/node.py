@@ -178,6 +178,7 @@ class NodeHandle(ABC, Generic[MachineT]):
         Raises:
             NotDone: No leader confirmed the read in time. The message gives the last reason.
         """
+        self.check_process()  # unlike other refusals, this one is not worth a retry
         patience_s = self._timeout_s if patience_s is None else patience_s
         last_error: NotDone = Refused(f"no leader confirmed the read within {patience_s} s")
         timeout = asyncio.timeout(patience_s)
@@ -201,6 +202,11 @@ class NodeHandle(ABC, Generic[MachineT]):
 
     async def run_in_node_loop(self, work: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Run a coroutine in the node's event loop, and await its result from another loop."""
+        try:
+            self.check_process()
+        except Refused:
+            work.close()
+            raise
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._loop))
 
     async def wait_while_running(self, future: asyncio.Future[ResultT]) -> ResultT:
@@ -221,6 +227,7 @@ class NodeHandle(ABC, Generic[MachineT]):
         Raises:
             NodeStopped: The node had already stopped.
         """
+        self.check_process()
         changed = asyncio.Event()
         self._watchers.add(changed.set)
         try:

@@ -16,6 +16,7 @@ from typing import Final
 
 from leto.server.wording import SERVER_WORDING, Wording
 from leto.server.world import FileFound
+from leto_adapters.forks import keep_from_children
 from leto_adapters.runtime.disk import sync_descriptor
 
 LOCK_FILE = "LOCK"
@@ -80,6 +81,7 @@ class DataDirectory:
                 f"cannot use the data directory {path}: {reason}; {self._remedy}",
                 may_pass=error.errno not in _PERMANENT_ERRNOS,
             ) from error
+        keep_from_children(self, DataDirectory._descriptors)
         self._take_lock()
 
     def files(self) -> tuple[FileFound, ...]:
@@ -97,6 +99,9 @@ class DataDirectory:
             self._is_closed = True
             os.close(self._lock)
             os.close(self.descriptor)
+
+    def _descriptors(self) -> tuple[int, ...]:
+        return () if self._is_closed else (self._lock, self.descriptor)
 
     def _take_lock(self) -> None:
         """Lock the lock file and write this process's id to it, or raise `DirectoryInUse`.

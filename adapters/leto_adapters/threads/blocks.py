@@ -81,8 +81,11 @@ class Block(Generic[ResultT]):
 
     @property
     def is_held(self) -> bool:
-        """True until a lease is lost, the program closes, or the thread leaves."""
-        has_ended = self.has_left or self._should_end.is_set()
+        """True until a lease is lost, the program closes, or the thread leaves.
+
+        It is false in the child of a fork, which would not learn of these events.
+        """
+        has_ended = self.has_left or self._should_end.is_set() or os.getpid() != self._process_id
         return not has_ended and all(lease.is_valid for lease in self.leases)
 
     def check_leases(self) -> None:

@@ -64,9 +64,11 @@ class LoopThread:
 
         Raises:
             LeaseLost: This thread is in a block whose lease is lost. The coroutine has not started.
+            Refused: This process has inherited the loop through a fork.
         """
         try:
             self.check_open()
+            self._check_process()
             check_own_leases()
             call = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         except Exception:
@@ -90,9 +92,7 @@ class LoopThread:
 
     def start(self, block: Block[Any]) -> None:
         """Start the task of a block."""
-        if not self._thread.is_alive():
-            self.check_open()
-            raise Refused("the object belongs to the parent process: create it after the fork")
+        self._check_process()
         self._blocks[block] = None
         try:
             self.check_open()
@@ -115,6 +115,11 @@ class LoopThread:
                 later_steps.callback(self._stop)
                 later_steps.callback(self._exit_resource)
                 self._wait_for(_end_blocks(blocks, awaited))
+
+    def _check_process(self) -> None:
+        if not self._thread.is_alive():  # a fork copies only the calling thread
+            self.check_open()
+            raise Refused("the object belongs to the parent process: create it after the fork")
 
     def _start_task(self, block: Block[Any]) -> None:
         block.task = self._loop.create_task(block.run())
