@@ -141,9 +141,9 @@ def save_example(terminals, name):
 @pytest.mark.smoke
 def test_the_readme_shows_how_a_simulation_finds_a_race(terminals):
     save_example(terminals, "test_stock.py")
-    shown = dict(blocks(README))["pytest test_stock.py"]
+    shown = dict(blocks(README))["pytest --leto-races test_stock.py"]
 
-    printed = terminals.run("! pytest test_stock.py")
+    printed = terminals.run("! pytest --leto-races test_stock.py")
 
     assert [] == [part for part in shown.split("...\n") if part not in printed], printed
 

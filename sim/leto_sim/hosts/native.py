@@ -24,8 +24,8 @@ from typing import Final
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.storage.real_files import find_status
 
-_SOCKETS_TOPIC: Final = "unsimulated sockets"
-_THREADS_TOPIC: Final = "unsimulated threads"
+SOCKETS_TOPIC: Final = "unsimulated sockets"
+THREADS_TOPIC: Final = "unsimulated threads"
 _EARLY_WAITS: Final = 300
 _SAMPLE_INTERVAL: Final = 31  # a prime, so that it does not keep step with a program's loop
 _STANDARD_STREAMS: Final = (0, 1, 2)
@@ -77,7 +77,7 @@ class NativeWatch:
                 _note_native_thread(self._kernel)
 
     def _report_sockets(self, descriptors: Collection[int]) -> None:
-        if descriptors and _SOCKETS_TOPIC not in self._kernel.notices:
+        if descriptors and SOCKETS_TOPIC not in self._kernel.notices:
             native = set(descriptors) - _python_sockets()
             if native:
                 _note_real_socket(self._kernel, max(map(_peer_of, native)))
@@ -93,14 +93,14 @@ def on_symbol_loaded(kernel: Kernel, name: object) -> None:
 
 def _note_real_socket(kernel: Kernel, peer: str = "") -> None:
     connected = f", connected to {peer}" if peer else ""
-    kernel.notices[_SOCKETS_TOPIC] = (
+    kernel.notices[SOCKETS_TOPIC] = (
         f"C code has used a real socket{connected}: its traffic leaves the simulation, can change a"
         " real server, and meets no faults or races; use a client that is written in Python"
     )
 
 
 def _note_native_thread(kernel: Kernel) -> None:
-    kernel.notices[_THREADS_TOPIC] = (
+    kernel.notices[THREADS_TOPIC] = (
         "C code has started a native thread, which runs outside the simulation: it uses the real"
         " clock and network, and no fault stops it"
     )

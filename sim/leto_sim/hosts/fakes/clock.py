@@ -17,12 +17,12 @@ _MONOTONIC_CLOCKS: Final = ("monotonic", "perf_counter", "process_time", "thread
 
 def _monotonic_us(process: Process) -> int:
     CURRENT.thread.on_poll()
-    return process.clock.now_us
+    return process.clock.now_us + process.clock.tick()
 
 
 def _unix_us(process: Process) -> int:
     CURRENT.thread.on_poll()
-    return process.clock.unix_us
+    return process.clock.unix_us + process.clock.tick()
 
 
 def _sleep(_process: Process, seconds: float) -> None:

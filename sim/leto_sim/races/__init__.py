@@ -1,0 +1,14 @@
+"""`pytest --leto-races`: the search of `@world.test`, applied to ordinary tests.
+
+The tests first run as usual. Each one that has passed and has started a thread is then repeated in
+a child process, as the test process of a simulation, with its real files, modules and mocks. A run
+ends threads abruptly, so only a child keeps that from affecting other tests.
+
+1. No search begins before the process has finished its ordinary runs.
+2. A test fails only if a second child repeats the failure, and passes without the delays.
+3. Whatever else goes wrong in a search, the test keeps its verdict, and the summary says why.
+
+In pytest's process, `plugin` chooses the tests, `summary` reports on them, and `children` starts a
+process for each of the `jobs`. In that process, `containment` sets limits, and `search` makes a
+`repetition` of the test in each `world`. Only `internals` uses what is private in pytest.
+"""

@@ -1,0 +1,68 @@
+"""The limits of a child process: it always ends, and its Python sockets reach no real address."""
+
+import os
+import signal
+import socket
+import stat
+import sys
+import threading
+from contextlib import suppress
+from typing import Final
+
+from leto_sim.hosts import dispatcher
+from leto_sim.hosts.process import current_process
+
+# The limits of one run. They can only end a search without a verdict, so they may depend on time.
+BLOCKED_LIMIT_S = 5.0
+BUSY_LIMIT_S = 10.0
+PROCESSOR_LIMIT_S = 30.0
+REAL_LIMIT_S = 120.0
+
+LIMIT_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF)
+_STANDARD_STREAMS: Final = (0, 1, 2)
+_NETWORK_EVENTS: Final = frozenset(
+    f"socket.{name}"
+    for name in (
+        *("bind", "connect", "sendmsg", "sendto"),
+        *("getaddrinfo", "gethostbyaddr", "gethostbyname", "getnameinfo"),
+    )
+)
+
+
+class RealNetworkUsed(BaseException):
+    """The error of a socket outside the simulation. A loop that retries does not catch it."""
+
+
+def contain() -> None:
+    """Cut the calling process off from the terminal, the network and coverage tools, for good."""
+    dispatcher.BLOCKED_LIMIT_S, dispatcher.BUSY_LIMIT_S = BLOCKED_LIMIT_S, BUSY_LIMIT_S
+    renew_time_limits()
+    sys.settrace(None)
+    threading.settrace(None)  # type: ignore[arg-type,unused-ignore]  # older stubs lack None
+    null = os.open(os.devnull, os.O_RDWR)
+    for descriptor in _STANDARD_STREAMS:
+        os.dup2(null, descriptor)
+    _disconnect_sockets()
+    sys.addaudithook(_reject_real_network)
+
+
+def renew_time_limits(real_limit_s: float | None = None) -> None:
+    """Let the system end this process, unless this function is called again in time."""
+    for number in LIMIT_SIGNALS:
+        signal.signal(number, signal.SIG_DFL)
+    signal.setitimer(signal.ITIMER_REAL, real_limit_s or REAL_LIMIT_S)
+    signal.setitimer(signal.ITIMER_PROF, PROCESSOR_LIMIT_S)
+
+
+def _disconnect_sockets() -> None:
+    """Replace each open socket, such as one in a global pool, with one that is not connected."""
+    with socket.socket(socket.AF_UNIX) as unconnected:
+        for descriptor in map(int, os.listdir("/dev/fd")):  # noqa: PTH208 - they are numbers
+            with suppress(OSError):  # that of the listing itself
+                if stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+                    os.dup2(unconnected.fileno(), descriptor)
+
+
+def _reject_real_network(event: str, _arguments: object) -> None:
+    if event in _NETWORK_EVENTS and current_process() is None:  # the simulator rejects its own
+        raise RealNetworkUsed(event)

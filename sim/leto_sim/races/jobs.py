@@ -1,0 +1,125 @@
+"""What a child process is asked to do, and what it answers. Both are files in its directory."""
+
+import json
+from contextlib import suppress
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, Final, Self
+
+import attrs
+
+PLUGIN_NAME: Final = "leto_races"
+FRESH_PROCESS_VARIABLE: Final = "LETO_RACES_PIPES"
+"""The variable of the environment that tells pytest to do jobs; see `children`."""
+
+_JOB: Final = "job.json"
+_RESULT: Final = "result.json"
+_PROGRESS: Final = "progress"
+
+
+class Status(StrEnum):
+    """What has become of a test that passed its ordinary run."""
+
+    PASSED = "passed"
+    FAILED = "failed"
+    NO_THREAD = "no thread"
+    NOT_SEARCHED = "not searched"
+
+
+@attrs.frozen(kw_only=True)
+class Failure:
+    """A failed run, which another child can repeat.
+
+    Attributes:
+        stalls: The value of `--leto-stalls`.
+        first_stalls: The same, before shrinking.
+        signature: A text that is equal for equal failures.
+        run_number: How many runs of the search came before the first one that failed.
+        report: pytest's report of the test, as plain data.
+    """
+
+    seed: int
+    stalls: list[str] | None
+    first_stalls: list[str] | None
+    signature: str
+    description: str
+    run_number: int
+    report: dict[str, Any]
+
+
+@attrs.frozen(kw_only=True)
+class Job:
+    """The search of one test.
+
+    Attributes:
+        test: The test's file, and the names of its classes and of itself.
+        renews_all_fixtures: Whether each run also sets up the fixtures of wider scopes.
+        to_confirm: If set, only this run is repeated.
+    """
+
+    test: list[str]
+    renews_all_fixtures: bool = False
+    to_confirm: Failure | None = None
+
+
+@attrs.frozen
+class Result:
+    """The end of a job.
+
+    Attributes:
+        reason: Why the test was not searched.
+        may_need_new_fixtures: Whether a fixture of a wider scope may be that reason.
+        totals: What the runs have contained.
+    """
+
+    status: Status = attrs.field(converter=Status)
+    reason: str = ""
+    may_need_new_fixtures: bool = False
+    notices: list[str] = attrs.Factory(list)
+    totals: str = ""
+    failure: Failure | None = None
+
+    @classmethod
+    def not_searched(cls, reason: str, *, may_need_new_fixtures: bool = False) -> Self:
+        return cls(Status.NOT_SEARCHED, reason, may_need_new_fixtures)
+
+
+@attrs.frozen
+class JobDirectory:
+    """The directory of one job. A test may close any descriptor, so a pipe would not do."""
+
+    path: Path
+
+    def write_job(self, job: Job) -> None:
+        self._write(_JOB, job)
+
+    def read_job(self) -> Job:
+        return Job(**self._read(_JOB, "to_confirm"))
+
+    def write_result(self, result: Result) -> None:
+        self._write(_RESULT, result)
+
+    def read_result(self) -> Result | None:
+        with suppress(OSError, ValueError):  # the child has ended before it, or while writing it
+            return Result(**self._read(_RESULT, "failure"))
+        return None
+
+    def write_progress(self, text: str) -> None:
+        (self.path / _PROGRESS).write_text(text, encoding="utf-8")
+
+    def read_progress(self) -> str:
+        with suppress(OSError):
+            return (self.path / _PROGRESS).read_text(encoding="utf-8")
+        return ""
+
+    def _write(self, name: str, value: Job | Result) -> None:
+        text = json.dumps(
+            attrs.asdict(value), default=repr
+        )  # a plugin may add anything to a report
+        (self.path / name).write_text(text, encoding="utf-8")
+
+    def _read(self, name: str, failure_field: str) -> dict[str, Any]:
+        fields: dict[str, Any] = json.loads((self.path / name).read_text(encoding="utf-8"))
+        if fields[failure_field] is not None:
+            fields[failure_field] = Failure(**fields[failure_field])
+        return fields

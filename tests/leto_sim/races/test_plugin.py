@@ -1,0 +1,180 @@
+"""`pytest --leto-races` in processes of its own, as a maintainer runs it."""
+
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from xml.etree import ElementTree as ET
+
+import pytest
+
+pytestmark = pytest.mark.extended
+
+SUITE = Path(__file__).with_name("suite.py").read_text()
+NAMES = re.findall(r"def (test_\w+)", SUITE)
+RACE = "test_race_with_fixtures"
+FOREIGN_THREAD = (
+    "import threading\nthreading.Thread(target=threading.Event().wait, daemon=True).start()"
+)
+
+
+def run(folder, *arguments):
+    """Return pytest's output. Only the plugins that a test names are loaded."""
+    environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
+    environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONHASHSEED": "0"}
+    command = [sys.executable, "-m", "pytest", "-p", "leto_sim.pytest_plugin", "-W", "error"]
+    done = subprocess.run(
+        [*command, "--tb=short", f"--basetemp={folder / 'tmp'}", *arguments],
+        cwd=folder,
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+    assert (1 if re.search(r"\d+ failed", done.stdout) else 0) == done.returncode, done.stdout
+    return done.stdout
+
+
+def verdicts_in(output):
+    return re.findall(r"(?m)::(test_\w+).* (PASSED|FAILED|ERROR|XFAIL|XPASS)\b.*%\]$", output)
+
+
+def with_suite(folder, addition=""):
+    (folder / "test_it.py").write_text(f"{SUITE}\n{addition}")
+    return folder
+
+
+def test_an_unchanged_suite_gets_its_verdicts_and_a_summary(tmp_path):
+    verdicts = {"race": "FAILED", "xfail": "XFAIL"}
+    expected = [(name, verdicts.get(name.split("_")[1], "PASSED")) for name in NAMES]
+    expected.remove(("test_ordinary_failure", "PASSED"))
+    expected += [("test_ordinary_failure", "FAILED"), ("test_ordinary_error", "ERROR")]
+
+    output = run(with_suite(tmp_path), "--leto-races", "--leto-seeds=8", "-vrP", "--junitxml=x.xml")
+
+    reasons = dict(re.findall(r"::test_unsearched_(\w+)\n  not searched: (.*)", output))
+    cases = ET.parse(tmp_path / "x.xml").iter("testcase")
+    assert sorted(expected) == sorted(verdicts_in(output))
+    assert sorted(NAMES) == sorted(case.get("name").partition("[")[0] for case in cases)
+    assert "14 searched (5 with a race), 1 without a thread, 8 could not be searched" in output
+    assert "in the simulator, it uses another process" == reasons["subprocess"]
+    assert "the process of its search has ended with the signal 9" == reasons["crash"]
+    assert "one run takes too long" == reasons["endless_loop"]
+    assert "in the simulator, one run takes too much work" == reasons["heavy"]
+    assert "C code uses a real socket" == reasons["socket_of_c"]
+    assert "it runs a simulation of its own" == reasons["simulation"]
+    assert "may depend on the runs before it" in reasons["third_run"]
+    assert "when it is repeated, it fails with FileExistsError" in reasons["second_run"]
+    assert "IndexError: pop from empty list" in output.partition("notices of the simulator")[2]
+    assert "That is a bug, unless the program may rely" in output
+    assert "8 runs passed" in output
+    assert re.search(r"holds +at \d+ of \d+ points", output)
+
+
+def test_the_default_search_shows_the_line_and_a_command_that_repeats_the_failure(tmp_path):
+    found = run(with_suite(tmp_path), "--leto-races", "-k", RACE)
+    (command,) = re.findall(r"E +rerun +PYTHONHASHSEED=0 pytest (.*)", found)
+    again = run(tmp_path, *shlex.split(command))
+
+    for printed in (found, again):
+        assert re.search(r"stalled +before test_it.py:\d+ in add: self.total = old \+ 1", printed)
+        assert "assert (2, 1, 'once') == (1, 1, 'once')" in printed
+
+
+def test_without_the_option_nothing_is_searched_or_loaded(tmp_path):
+    addition = "def test_modules():\n    assert 'leto_sim.races' not in sys.modules"
+
+    printed = run(with_suite(tmp_path, addition), "-k", f"{RACE} or test_modules")
+
+    assert "2 passed" in printed
+    assert "search for races" not in printed
+
+
+def test_the_marker_selects_a_test_and_asks_for_long_stalls(tmp_path):
+    name = "test_correct_unless_the_machine_is_slow"
+    addition = f"{name} = pytest.mark.leto(stalls=True, seeds=200)({name})"
+
+    printed = run(with_suite(tmp_path, addition), "--leto-races", "-m", "leto")
+
+    assert "1 searched (1 with a race), 0 without a thread" in printed
+
+
+def test_the_first_failure_ends_the_search_if_pytest_is_to_stop_then(tmp_path):
+    printed = run(with_suite(tmp_path), "--leto-races", "-x", "-k", f"{RACE} or with_asyncio")
+
+    assert "not searched: pytest was stopped before its search" in printed
+    assert "1 failed, 1 passed" in printed
+
+
+def test_xdist_and_coverage_work_through_a_fresh_process(tmp_path):
+    plugins = ["-p", "xdist.plugin", "-n1", "-p", "pytest_cov.plugin", "--cov=test_it"]
+    chosen = f"{RACE} or crash or new_instance"
+
+    printed = run(with_suite(tmp_path), "--leto-races", "--leto-seeds=3", *plugins, "-k", chosen)
+
+    assert "2 searched (1 with a race), 0 without a thread, 1 could not be searched" in printed
+    assert "1 failed, 2 passed" in printed
+    assert re.search(r"test_it.py +\d+ +\d+ +[1-9]\d%", printed)
+
+
+def test_a_fresh_process_that_cannot_fork_either_does_the_search_itself(tmp_path):
+    printed = run(with_suite(tmp_path, FOREIGN_THREAD), "--leto-races", "-k", RACE)
+
+    assert "1 searched (1 with a race)" in printed
+
+
+def test_a_fresh_process_that_fails_leaves_the_verdict(tmp_path):
+    only_once = "import os\nos.mkdir('once')"
+    (tmp_path / "conftest.py").write_text(f"{FOREIGN_THREAD}\n{only_once}")
+
+    printed = run(with_suite(tmp_path), "--leto-races", "-k", RACE)
+
+    assert "pytest has failed in a fresh process: E   FileExistsError" in printed
+    assert "1 passed" in printed
+
+
+def test_no_socket_reaches_a_real_address_during_a_search(tmp_path):
+    with socket.socket(type=socket.SOCK_DGRAM) as server:
+        server.bind(("127.0.0.1", 0))
+        addition = f"""
+def connect():
+    client = socket.socket(type=socket.SOCK_DGRAM)
+    client.connect({server.getsockname()})
+    return client
+
+@pytest.fixture(scope="session")
+def wide_client():
+    with connect() as client:
+        client.send(b"fixture")
+        yield client
+
+def test_sends_through_a_fixture(wide_client):
+    twice(int)
+    wide_client.send(b"test")
+
+def test_sends_through_a_global(clients=[]):
+    twice(int)
+    clients += [] if clients else [connect()]
+    clients[0].send(b"global")
+"""
+        run(
+            with_suite(tmp_path, addition), "--leto-races", "--leto-seeds=1", "-Wdefault", "-ksends"
+        )
+        server.settimeout(0)
+
+        assert [b"fixture", b"test", b"global"] == [server.recv(100) for _ in range(3)]
+        with pytest.raises(BlockingIOError):
+            server.recv(100)
+
+
+def test_an_unknown_version_of_pytest_only_runs_the_tests(tmp_path):
+    (tmp_path / "conftest.py").write_text("import pytest\npytest.version_tuple = (99, 0, 0)")
+
+    printed = run(with_suite(tmp_path), "--leto-races", "-k", RACE)
+
+    assert "--leto-races needs pytest 7.4 to 9.x" in printed
+    assert "1 passed" in printed
