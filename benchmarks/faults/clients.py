@@ -24,7 +24,7 @@ from benchmarks.faults.writers import CLIENTS, key_of
 from benchmarks.support.client import elements
 from benchmarks.support.cluster import READY_WITHIN_S, Cluster, scratch_directory, three_nodes
 from benchmarks.support.processes import Failure, Program, wait_until
-from benchmarks.support.report import parser, run, seconds, table
+from benchmarks.support.report import add_leto_flag, parser, run, seconds, table
 
 WITHIN_S = 3600
 CALM_S = 1.5  # after each fault
@@ -122,11 +122,13 @@ FAULTS: Final[Mapping[str, Callable[[Cluster], None]]] = {
 }
 
 
-def measure(parent: Path | None, *, times: int, node_modules: Path | None) -> Survey:
+def measure(
+    parent: Path | None, *, times: int, node_modules: Path | None, leto: Path | None
+) -> Survey:
     """Run all clients concurrently, and inject each fault `times` times."""
     with (
         scratch_directory(parent) as scratch,
-        three_nodes(scratch, "-writes", "forward") as cluster,
+        three_nodes(scratch, "-writes", "forward", leto=leto) as cluster,
     ):
         began_s: list[tuple[float, str]] = []
         with _writers(cluster, scratch, node_modules) as writers:
@@ -222,10 +224,14 @@ def main() -> int:
         metavar="PATH",
         help="a folder with node_modules, to also test the Node.js clients",
     )
+    add_leto_flag(flags)
     arguments = flags.parse_args()
     return run(
         lambda: measure(
-            arguments.directory, times=arguments.times, node_modules=arguments.node_modules
+            arguments.directory,
+            times=arguments.times,
+            node_modules=arguments.node_modules,
+            leto=arguments.leto,
         ),
         as_json=arguments.json,
         within_s=WITHIN_S,

@@ -41,10 +41,18 @@ _MEMORY_ELEMENTS_PER_REQUEST: Final = 10
 class Costs:
     """The result of the benchmark."""
 
-    medians: Mapping[str, Mapping[str, Cost]]  # by workload and server
+    rounds: Mapping[str, Mapping[str, Sequence[Cost]]]  # by workload and server
     round_count: int
     memory_use: memory.Memory | None
     violations: tuple[str, ...] = ()
+
+    @property
+    def medians(self) -> Mapping[str, Mapping[str, Cost]]:
+        """The medians of the rounds, by workload and server."""
+        return {
+            label: {name: _median(costs) for name, costs in by_server.items()}
+            for label, by_server in self.rounds.items()
+        }
 
     def lines(self) -> Sequence[str]:
         """Return the tables, each after a line that says what it shows."""
@@ -69,6 +77,15 @@ class Costs:
         if self.memory_use is not None:
             lines += ["", "Memory:", "", *self.memory_use.lines()]
         return lines
+
+
+def _median(costs: Sequence[Cost]) -> Cost:
+    return Cost(
+        processor_us=middle([cost.processor_us for cost in costs]),
+        user_us=middle([cost.user_us for cost in costs]),
+        operations_per_s=middle([cost.operations_per_s for cost in costs]),
+        log_entries=middle([cost.log_entries for cost in costs]),
+    )
 
 
 def _format_costs(medians: Mapping[str, Mapping[str, Cost]]) -> list[str]:
@@ -139,8 +156,8 @@ class Benchmark:
         without_leases = (
             workloads.COMMON_COMMANDS | workloads.SCRIPTS_AND_QUEUES | workloads.ONE_CLIENT
         )
-        medians = self._measure_workloads(without_leases, has_leases=False)
-        medians |= self._measure_workloads(workloads.WITH_LEASES, has_leases=True)
+        rounds = self._measure_workloads(without_leases, has_leases=False)
+        rounds |= self._measure_workloads(workloads.WITH_LEASES, has_leases=True)
         memory_use = None
         if self.selection.search("memory"):
             memory_use = memory.measure(
@@ -148,11 +165,11 @@ class Benchmark:
                 element_count=self.request_count * _MEMORY_ELEMENTS_PER_REQUEST,
                 installations=self.installations,
             )
-        return Costs(medians=medians, round_count=self.round_count, memory_use=memory_use)
+        return Costs(rounds=rounds, round_count=self.round_count, memory_use=memory_use)
 
     def _measure_workloads(
         self, candidates: Mapping[str, Workload], *, has_leases: bool
-    ) -> dict[str, dict[str, Cost]]:
+    ) -> dict[str, dict[str, list[Cost]]]:
         """Start all servers, and measure those of the workloads that are selected."""
         labels = list(filter(self.selection.search, candidates))
         if not labels:
@@ -179,8 +196,8 @@ class Benchmark:
 
     def _measure_in_turns(
         self, servers: Mapping[str, Server], workload: Workload
-    ) -> dict[str, Cost]:
-        """Run a workload on each server in each round, and return the medians by server."""
+    ) -> dict[str, list[Cost]]:
+        """Run a workload on each server in each round, and return the costs by server."""
         for server in servers.values():
             with Client(server.port) as client:
                 client.call("FLUSHALL")
@@ -189,15 +206,7 @@ class Benchmark:
         for _ in range(self.round_count):
             for name, server in servers.items():
                 runs[name].append(workload.run(server, self.request_count))
-        return {
-            name: Cost(
-                processor_us=middle([cost.processor_us for cost in costs]),
-                user_us=middle([cost.user_us for cost in costs]),
-                operations_per_s=middle([cost.operations_per_s for cost in costs]),
-                log_entries=middle([cost.log_entries for cost in costs]),
-            )
-            for name, costs in runs.items()
-        }
+        return runs
 
 
 def main() -> int:

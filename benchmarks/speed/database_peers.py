@@ -9,6 +9,7 @@ just written. The row about GET is for the server, whose reads are the database'
 """
 
 import json
+import re
 import shutil
 import sqlite3
 import subprocess
@@ -33,6 +34,7 @@ from leto_adapters.database.node.protocol import SOCKET_NAME
 
 LETO, EARLIER, FILE, POSTGRES = "Leto", "earlier release", "file", "PostgreSQL"
 WRITERS_PER_HOST = 8
+FOLLOWER_GET = "GET at a follower"
 SCHEMA = f"""
     create table events (id {{serial}} primary key, body text);
     create table items (id integer primary key, name text, count integer);
@@ -96,7 +98,7 @@ class Outcome:
         others, rows = (EARLIER, FILE, POSTGRES), []
         for case, runs in self.rates.items():
             ratios = [[run[LETO] / run[name] for run in runs if name in run] for name in others]
-            cells = [f"{median(r):.2f} ({min(r):.2f} to {max(r):.2f})" if r else "" for r in ratios]
+            cells = [report.with_range(rounds) if rounds else "" for rounds in ratios]
             rows.append([case, f"{median(run[LETO] for run in runs):.0f}", *cells])
         return report.table(["", "per second", *(f"/ {name}" for name in others)], rows)
 
@@ -173,19 +175,22 @@ def follower_gets_per_s(cluster: Cluster, seconds: float) -> float:
 
 
 def measure(flags: Namespace) -> Outcome:
-    """Run all cases."""
+    """Run the cases that the flags select."""
     outcome, pythons = Outcome(), {LETO: sys.executable}
     if flags.earlier:
         pythons[EARLIER] = str(flags.earlier.absolute())
     for round_trip_ms in flags.round_trip_ms:
         with databases(flags, pythons, round_trip_ms) as systems:
             for name, case in [*cases(flags.seconds, round_trip_ms).items()] * flags.runs:
-                outcome.add(name, systems, case)
+                if flags.only.search(name):
+                    outcome.add(name, systems, case)
             for name, system in systems.items():
                 if (total := system.call("total", system.targets[-1])) != system.commit_count:
                     outcome.violations.append(
                         f"{name} has {total} of {system.commit_count} commits"
                     )
+    if not flags.only.search(FOLLOWER_GET):
+        return outcome
     with ExitStack() as stack:
         clusters = {}
         for name, python in pythons.items():
@@ -194,9 +199,7 @@ def measure(flags: Namespace) -> Outcome:
                 three_nodes(root, leto=Path(python).with_name("leto"))
             )
         for _ in range(flags.runs):
-            outcome.add(
-                "GET at a follower", clusters, partial(follower_gets_per_s, seconds=flags.seconds)
-            )
+            outcome.add(FOLLOWER_GET, clusters, partial(follower_gets_per_s, seconds=flags.seconds))
     return outcome
 
 
@@ -210,6 +213,9 @@ def main() -> int:
     )
     parser.add_argument("--seconds", type=float, default=1, help="duration of each test of writes")
     parser.add_argument("--runs", type=int, default=3, help="how often each case runs")
+    parser.add_argument(
+        "--only", type=re.compile, default="", metavar="REGEX", help="run only the cases that match"
+    )
     flags = parser.parse_args()
     within_s = int(flags.runs * (600 + 100 * flags.seconds))
     return report.run(partial(measure, flags), as_json=flags.json, within_s=within_s)

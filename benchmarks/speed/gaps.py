@@ -21,7 +21,7 @@ from benchmarks.support.client import HOST
 from benchmarks.support.cluster import NODES, READY_WITHIN_S, Node, scratch_directory, three_nodes
 from benchmarks.support.etcd import EtcdNode, put, three_etcd_nodes
 from benchmarks.support.processes import Failure, wait_until
-from benchmarks.support.report import middle, parser, run, seconds, table
+from benchmarks.support.report import add_leto_flag, middle, parser, run, seconds, table
 from leto.resp import encode_request
 
 WITHIN_S = 1800
@@ -70,10 +70,10 @@ class Gaps:
         return table(columns, rows)
 
 
-def measure(parent: Path | None, *, times: dict[str, int]) -> Gaps:
+def measure(parent: Path | None, *, times: dict[str, int], leto: Path | None) -> Gaps:
     """Inject each kind of leader failure, alternating between the two clusters."""
     with scratch_directory(parent) as scratch, contextlib.ExitStack() as running:
-        cluster = running.enter_context(three_nodes(scratch))
+        cluster = running.enter_context(three_nodes(scratch, leto=leto))
         etcd = running.enter_context(three_etcd_nodes(scratch))
         systems = (
             System("Leto", cluster.nodes, encode_request([b"SET", b"a", b"b"]), b"+OK"),
@@ -152,10 +152,11 @@ def main() -> int:
         flags.add_argument(
             flag, dest=loss, type=int, default=default, metavar="N", help=f"default: {default}"
         )
+    add_leto_flag(flags)
     arguments = flags.parse_args()
-    times = {loss: int(count) for loss, count in vars(arguments).items() if loss in SIGNALS}
+    times = {loss: count for loss, count in vars(arguments).items() if loss in SIGNALS and count}
     return run(
-        lambda: measure(arguments.directory, times={k: n for k, n in times.items() if n}),
+        lambda: measure(arguments.directory, times=times, leto=arguments.leto),
         as_json=arguments.json,
         within_s=WITHIN_S,
     )

@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 
@@ -23,9 +24,7 @@ from tests.support.services import SERVICES
 
 WITHIN_S = 600
 SEEDS = range(1, 4)
-STORM_S = 20
 PROJECT_SIZE = 100
-PROJECT_RUNS = 20
 MODULE = """
 from dataclasses import dataclass
 from typing import Optional
@@ -57,6 +56,7 @@ class Speeds:
     """The speed of each service, and the peak memory after each half of the project's runs."""
 
     speeds: tuple[tuple[str, float], ...]
+    project_runs: int  # in each half
     peaks_mb: tuple[int, ...]
     violations: tuple[str, ...] = ()
 
@@ -64,7 +64,7 @@ class Speeds:
         """Return the lines of a table."""
         rows = [(service, f"{speed:,.0f}") for service, speed in self.speeds]
         memory = [
-            f"peak memory after {half * PROJECT_RUNS} runs of the project: {peak_mb} MB"
+            f"peak memory after {half * self.project_runs} runs of the project: {peak_mb} MB"
             for half, peak_mb in enumerate(self.peaks_mb, 1)
         ]
         return [*table(("", "simulated s/CPU s"), rows), *memory]
@@ -78,12 +78,12 @@ def simulate(service: str, seed: int, storm_s: float) -> float:
     return world.now_us / 1e6
 
 
-def speed_of(service: str) -> float:
+def speed_of(service: str, storm_s: float) -> float:
     """Return a service's speed, after two short runs that import it and find what to patch."""
     for seed in range(2):
         simulate(service, seed, 0)
     began = time.process_time()
-    return sum(simulate(service, seed, STORM_S) for seed in SEEDS) / (time.process_time() - began)
+    return sum(simulate(service, seed, storm_s) for seed in SEEDS) / (time.process_time() - began)
 
 
 def write_project(package: Path) -> None:
@@ -117,25 +117,41 @@ def simulate_project(package: Path, seed: int) -> float:
     return world.now_us / 1e6
 
 
-def measure() -> Speeds:
+def measure(*, project_runs: int, storm_s: float) -> Speeds:
     """Measure the project first, so that the peak memory is its own, and then the services."""
     with tempfile.TemporaryDirectory() as root:
         write_project(package := Path(root, "large_project"))
         sys.path.insert(0, root)
         began, simulated_s, peaks_mb = time.process_time(), 0.0, []
         for _ in range(2):
-            simulated_s += sum(simulate_project(package, seed) for seed in range(PROJECT_RUNS))
+            simulated_s += sum(simulate_project(package, seed) for seed in range(project_runs))
             peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
             peaks_mb.append(peak >> (20 if sys.platform == "darwin" else 10))
         project = "project", simulated_s / (time.process_time() - began)
-    services = [(service, speed_of(service)) for service in SERVICES]
-    return Speeds(speeds=(project, *services), peaks_mb=tuple(peaks_mb))
+    services = [(service, speed_of(service, storm_s)) for service in SERVICES]
+    return Speeds(speeds=(project, *services), project_runs=project_runs, peaks_mb=tuple(peaks_mb))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Parse the flags and measure."""
-    given = parser(__doc__).parse_args(arguments)
-    return run(measure, as_json=given.json, within_s=WITHIN_S)
+    flags = parser(__doc__)
+    flags.add_argument(
+        "--runs",
+        type=int,
+        default=20,
+        metavar="N",
+        help="in each half of the project (default: 20)",
+    )
+    flags.add_argument(
+        "--storm-seconds",
+        type=float,
+        default=20,
+        metavar="S",
+        help="of a service's run (default: 20)",
+    )
+    given = flags.parse_args(arguments)
+    measure_all = partial(measure, project_runs=given.runs, storm_s=given.storm_seconds)
+    return run(measure_all, as_json=given.json, within_s=WITHIN_S)
 
 
 if __name__ == "__main__":

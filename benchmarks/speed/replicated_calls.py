@@ -11,6 +11,8 @@ import importlib.util
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
+from operator import truediv
 from pathlib import Path
 from statistics import median
 
@@ -25,11 +27,11 @@ LIBRARIES = ("leto", "pysyncobj")
 
 @attrs.frozen
 class Times:
-    """The processor times of one library."""
+    """The processor times of one library, in each round."""
 
     library: str
-    import_s: float
-    call_s: float
+    import_s: Sequence[float]
+    call_s: Sequence[float]
 
 
 @attrs.frozen
@@ -43,10 +45,17 @@ class Comparison:
         """Format a row for each library, and one with the ratios."""
         leto, peer = self.times
         rows = [
-            [one.library, f"{one.import_s * 1e3:.0f} ms", f"{one.call_s * 1e6:.0f} µs"]
+            [
+                one.library,
+                f"{median(one.import_s) * 1e3:.0f} ms",
+                f"{median(one.call_s) * 1e6:.0f} µs",
+            ]
             for one in self.times
         ]
-        ratios = [f"{leto.import_s / peer.import_s:.1f}", f"{leto.call_s / peer.call_s:.2f}"]
+        ratios = [
+            report.with_range([*map(truediv, leto.import_s, peer.import_s)]),
+            report.with_range([*map(truediv, leto.call_s, peer.call_s)]),
+        ]
         return report.table(["library", "import", "call"], [*rows, ["ratio", *ratios]])
 
 
@@ -69,9 +78,7 @@ def measure(directory: Path | None, callers: int, rounds: int) -> Comparison:
     runs = {library: [] for library in LIBRARIES}
     for library in LIBRARIES * rounds:
         runs[library].append(_run_worker(library, directory, callers))
-    return Comparison(
-        [Times(library, *map(median, zip(*runs[library], strict=True))) for library in LIBRARIES]
-    )
+    return Comparison([Times(library, *zip(*runs[library], strict=True)) for library in LIBRARIES])
 
 
 def main() -> int:

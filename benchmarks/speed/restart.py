@@ -28,7 +28,7 @@ from benchmarks.support.cluster import (
     three_nodes,
 )
 from benchmarks.support.processes import Failure, wait_until
-from benchmarks.support.report import parser, run, seconds, table
+from benchmarks.support.report import add_leto_flag, parser, run, seconds, table
 from leto.resp import encode_request
 
 WITHIN_S = 1800
@@ -39,6 +39,7 @@ COMMANDS_PER_PIPELINE = 10
 READ_BYTES = 1 << 20
 ANSWER_WITHIN_S = 30.0
 LAST = b"this is all"
+RESTART, JOIN = "restart, to the first read", "a new node, until it votes"
 
 
 @attrs.define
@@ -91,7 +92,9 @@ class Restart:
         ]
 
 
-def measure(parent: Path | None, *, keys: int, leto: Path | None) -> Restart:
+def measure(
+    parent: Path | None, *, keys: int, reads_large_values: bool, leto: Path | None
+) -> Restart:
     """Fill and restart the cluster, add a node, and read large values."""
     with scratch_directory(parent) as scratch, three_nodes(scratch, leto=leto) as cluster:
         fill(cluster.leader, keys)
@@ -104,8 +107,10 @@ def measure(parent: Path | None, *, keys: int, leto: Path | None) -> Restart:
         cluster.wait_ready()
         with cluster.leader.client() as client:
             count = client.call("DBSIZE")
-        waits = [Wait(what="restart, to the first read", took_s=restarted_s, ping_s=None)]
-        waits += [*_join(cluster, scratch, leto), *_read_large_values(cluster.leader, keys)]
+        waits = [Wait(what=RESTART, took_s=restarted_s, ping_s=None)]
+        waits += _join(cluster, scratch, leto)
+        if reads_large_values:
+            waits += _read_large_values(cluster.leader, keys)
         lost = () if count == keys else (f"{count} of {keys} keys exist after the restart",)
         return Restart(keys=keys, processor_s=processor_s, waits=tuple(waits), violations=lost)
 
@@ -132,7 +137,7 @@ def _join(cluster: Cluster, scratch: Path, leto: Path | None) -> Iterator[Wait]:
         def serve() -> None:
             wait_until("a read from the new node", lambda: new.serves, timeout_s=JOINED_WITHIN_S)
 
-        yield _wait(leader, "a new node, until it votes", vote)
+        yield _wait(leader, JOIN, vote)
         yield _wait(leader, "then, until it can be read", serve)
 
 
@@ -206,10 +211,21 @@ def main() -> int:
     flags.add_argument(
         "--keys", type=int, default=1_000_000, metavar="N", help="default: a million"
     )
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
+    flags.add_argument(
+        "--no-large-values",
+        dest="reads_large_values",
+        action="store_false",
+        help="end after the join",
+    )
+    add_leto_flag(flags)
     arguments = flags.parse_args()
     return run(
-        lambda: measure(arguments.directory, keys=arguments.keys, leto=arguments.leto),
+        lambda: measure(
+            arguments.directory,
+            keys=arguments.keys,
+            reads_large_values=arguments.reads_large_values,
+            leto=arguments.leto,
+        ),
         as_json=arguments.json,
         within_s=WITHIN_S,
     )

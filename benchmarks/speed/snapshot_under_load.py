@@ -18,7 +18,7 @@ import attrs
 from benchmarks.support.client import TIMEOUT_S, Client, Refused, Unknown, number
 from benchmarks.support.cluster import Node, scratch_directory, three_nodes
 from benchmarks.support.processes import Failure, wait_until
-from benchmarks.support.report import mebibytes, middle, parser, run, seconds, table
+from benchmarks.support.report import add_leto_flag, mebibytes, middle, parser, run, seconds, table
 
 WITHIN_S = 900
 VALUE = "v" * 64
@@ -98,9 +98,9 @@ class SnapshotUnderLoad:
         ]
 
 
-def measure(parent: Path | None, *, keys: int) -> SnapshotUnderLoad:
+def measure(parent: Path | None, *, keys: int, leto: Path | None) -> SnapshotUnderLoad:
     """Fill the cluster, and measure write latency before and during a snapshot."""
-    with scratch_directory(parent) as scratch, three_nodes(scratch) as cluster:
+    with scratch_directory(parent) as scratch, three_nodes(scratch, leto=leto) as cluster:
         leader = cluster.leader
         filled_in_s = fill(leader, keys)
         cluster.wait_ready()
@@ -212,9 +212,10 @@ def main() -> int:
     flags.add_argument(
         "--keys", type=int, default=1_000_000, metavar="N", help="default: a million"
     )
+    add_leto_flag(flags)
     arguments = flags.parse_args()
     return run(
-        lambda: measure(arguments.directory, keys=arguments.keys),
+        lambda: measure(arguments.directory, keys=arguments.keys, leto=arguments.leto),
         as_json=arguments.json,
         within_s=WITHIN_S,
     )

@@ -33,7 +33,7 @@ from benchmarks.support.cluster import (
 )
 from benchmarks.support.picture import Bar, picture
 from benchmarks.support.processes import Failure, Program
-from benchmarks.support.report import middle, parser, run, table
+from benchmarks.support.report import add_leto_flag, middle, parser, run, table, with_range
 
 WITHIN_S = 2400
 ONE_RUN_WITHIN_S = 120
@@ -56,8 +56,13 @@ class Load:
 
     @property
     def label(self) -> str:
-        """The load in the manual's notation, such as `c=50 P=16`."""
+        """The load in redis-benchmark's notation, such as `c=50 P=16`."""
         return f"c={self.clients} P={self.pipeline}"
+
+    def scaled(self, factor: float) -> "Load":
+        """Return this load with more or fewer requests, but at least a pipeline for each client."""
+        requests = max(round(self.requests * factor), self.clients * self.pipeline)
+        return attrs.evolve(self, requests=requests)
 
 
 LOADS = (Load(1, 1, 5_000), Load(50, 1, 50_000), Load(50, 16, 200_000))
@@ -99,12 +104,17 @@ class System:
 
 @attrs.frozen(kw_only=True)
 class Comparison:
-    """The median round of each system under one load."""
+    """The median round of each system under one load, and the rates of all rounds."""
 
     command: str
-    load: str
+    load: Load
     samples: Mapping[str, Sample]  # by system
-    ratios: Mapping[str, float]  # each system's throughput divided by redis-server's
+    rates: Mapping[str, Sequence[float]]  # by system, the requests per second of each round
+
+    def ratios(self, system: str) -> list[float]:
+        """Return a system's throughput in each round, divided by redis-server's."""
+        pairs = zip(self.rates[system], self.rates[REDIS], strict=True)
+        return [rate / reference for rate, reference in pairs]
 
 
 @attrs.frozen(kw_only=True)
@@ -122,11 +132,11 @@ class Throughput:
         header = ("", "", "req/s", "p50/p99 ms", "vs redis", "leader us", "follower us")
         rows = [
             (
-                f"{each.command} {each.load}",
+                f"{each.command} {each.load.label}",
                 system,
                 f"{sample.requests_per_s:,.0f}",
                 f"{sample.p50_ms:.2f}/{sample.p99_ms:.2f}",
-                f"{each.ratios[system]:.2f}",
+                "" if system == REDIS else with_range(each.ratios(system)),
                 f"{sample.leader_us:,.0f}",
                 "" if sample.follower_us is None else f"{sample.follower_us:,.0f}",
             )
@@ -147,8 +157,8 @@ class Throughput:
         return picture(
             "Requests per second, relative to one redis-server that syncs every write",
             {
-                f"{each.command}, {each.load}": [
-                    Bar(system, ratio) for system, ratio in each.ratios.items() if system != REDIS
+                f"{each.command}, {each.load.label}": [
+                    Bar(system, each.ratios(system)) for system in each.rates if system != REDIS
                 ]
                 for each in self.comparisons
             },
@@ -213,12 +223,11 @@ def _compare(systems: Mapping[str, System], command: str, load: Load, rounds: in
         for _ in range(rounds)
     ]
     samples = {name: _median([samples[name] for samples in in_turns]) for name in asked}
-    reference = samples[REDIS].requests_per_s
     return Comparison(
         command=command,
-        load=load.label,
+        load=load,
         samples=samples,
-        ratios={name: sample.requests_per_s / reference for name, sample in samples.items()},
+        rates={name: [turn[name].requests_per_s for turn in in_turns] for name in asked},
     )
 
 
@@ -299,7 +308,10 @@ def main() -> int:
     flags.add_argument(
         "--quick", action="store_true", help="run only 50 clients with pipelines of 16"
     )
-    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
+    flags.add_argument(
+        "--scale", type=float, default=1, metavar="FACTOR", help="multiply the numbers of requests"
+    )
+    add_leto_flag(flags)
     flags.add_argument(
         "--compiled", type=Path, metavar="PATH", help="also measure this compiled `leto`"
     )
@@ -310,12 +322,13 @@ def main() -> int:
         "--svg", type=Path, metavar="PATH", help="write a chart of the ratios to this file"
     )
     arguments = flags.parse_args()
+    loads = [load.scaled(arguments.scale) for load in (LOADS[-1:] if arguments.quick else LOADS)]
 
     def measure_and_draw() -> Throughput:
         result = measure(
             arguments.directory,
             rounds=arguments.rounds,
-            loads=LOADS[-1:] if arguments.quick else LOADS,
+            loads=loads,
             leto=arguments.leto,
             others={COMPILED: arguments.compiled, EARLIER: arguments.earlier},
         )

@@ -1,11 +1,16 @@
 """SVG charts for the manual."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from html import escape
+from itertools import cycle
+from statistics import median
 
 import attrs
 
-_WIDTH, _LABELS, _LINE = 720, 170, 18
+from benchmarks.support.report import ratio
+
+_WIDTH, _MARGIN, _LINE = 560, 12, 18
+_VALUE_WIDTH, _LETTER_WIDTH = 60, 7
 _COLOURS = ("#3b6ea5", "#d98032", "#6a9a58", "#8e5ea2", "#333333")
 _CHART_WIDTH, _CHART_HEIGHT, _CHART_SHARE_MAX = 380, 130, 1.4  # as wide as a phone
 _LEGEND_COLUMNS = 2
@@ -13,30 +18,40 @@ _LEGEND_COLUMNS = 2
 
 @attrs.frozen
 class Bar:
-    """One bar: the name of its series, and its value."""
+    """One bar: the name of its series, and its value in each round."""
 
     name: str
-    share: float
+    values: Sequence[float]
 
 
-def picture(title: str, groups: Mapping[str, Sequence[Bar]]) -> str:
-    """Return an SVG chart with a group of bars for each label, scaled to the largest value."""
-    most = max((bar.share for bars in groups.values() for bar in bars), default=1.0)
-    names = list(dict.fromkeys(bar.name for bars in groups.values() for bar in bars))
-    lines, y = [_text(0, 16, title, "bold")], 2 * _LINE
-    for place, name in enumerate(names):
-        lines += [_bar(_LABELS + place * 160, y, 10, _COLOURS[place % len(_COLOURS)])]
-        lines += [_text(_LABELS + place * 160 + 16, y + 11, name)]
-    y += 2 * _LINE
+def picture(
+    title: str,
+    groups: Mapping[str, Sequence[Bar]],
+    format_value: Callable[[float], str] = ratio,
+) -> str:
+    """Return an SVG chart with a group of bars below each label.
+
+    A bar shows the median of its values, and a thin line their range. All bars have one scale.
+    """
+    all_bars = [bar for bars in groups.values() for bar in bars]
+    scale = (_WIDTH - 2 * _MARGIN - _VALUE_WIDTH) / max(max(bar.values) for bar in all_bars)
+    names = dict.fromkeys(bar.name for bar in all_bars)
+    colours = dict(zip(names, cycle(_COLOURS)))
+    lines, x, y = [_text(_MARGIN, _MARGIN + 12, title, "bold")], _MARGIN, _MARGIN + 24
+    for name, colour in colours.items():
+        lines += [_bar(x, y, 14, colour), _text(x + 19, y + 11, name)]
+        x += 36 + _LETTER_WIDTH * len(name)
+    y += _LINE
     for label, bars in groups.items():
-        lines.append(_text(0, y + 12, label))
+        lines.append(_text(_MARGIN, y + _LINE + 2, label))
+        y += _LINE + 8
         for bar in bars:
-            length = (_WIDTH - _LABELS - 40) * bar.share / most
-            lines.append(_bar(_LABELS, y, length, _COLOURS[names.index(bar.name) % len(_COLOURS)]))
-            lines.append(_text(_LABELS + length + 5, y + 12, f"{bar.share:.2f}"))
+            typical = median(bar.values)
+            ends = [(_MARGIN + scale * end(bar.values), y + 7) for end in (min, max)]
+            lines += [_bar(_MARGIN, y, scale * typical, colours[bar.name]), _line(ends, "#222")]
+            lines.append(_text(ends[1][0] + 6, y + 11, format_value(typical)))
             y += _LINE
-        y += _LINE // 2
-    return _document(lines, y)
+    return _document(lines, y + _MARGIN)
 
 
 def curves(

@@ -19,6 +19,7 @@ from benchmarks.support.processes import Failure, time_limit
 EXIT_BROKEN = 1
 EXIT_NOT_MEASURED = 2
 REDIS = "redis-server"  # the heading of its column
+_SMALL_RATIO = 0.1
 
 
 class Result(attrs.AttrsInstance, Protocol):
@@ -48,6 +49,11 @@ def parser(description: str | None) -> argparse.ArgumentParser:
         " (default: the system's directory for temporary files)",
     )
     return flags
+
+
+def add_leto_flag(flags: argparse.ArgumentParser) -> None:
+    """Add `--leto`, for a benchmark that measures one installation."""
+    flags.add_argument("--leto", type=Path, metavar="PATH", help="measure this `leto` executable")
 
 
 def add_installations_flag(flags: argparse.ArgumentParser) -> None:
@@ -92,7 +98,8 @@ def as_text(result: Result) -> str:
 
 def as_document(result: Result) -> str:
     """Format a result as JSON."""
-    return json.dumps(attrs.asdict(result), indent=2, default=str)
+    fields = attrs.asdict(result) | {"violations": list(result.violations)}
+    return json.dumps(fields, indent=2, default=str)
 
 
 def table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> list[str]:
@@ -123,6 +130,17 @@ def seconds(value: float) -> str:
 def middle(values: Sequence[float]) -> float:
     """Return the median, or 0 if there are no values."""
     return median(values) if values else 0.0
+
+
+def ratio(value: float) -> str:
+    """Format a ratio with two decimals, or three if it is small."""
+    return f"{value:.2f}" if value >= _SMALL_RATIO else f"{value:.3f}"
+
+
+def with_range(values: Sequence[float], format_value: Callable[[float], str] = ratio) -> str:
+    """Format the median of some rounds, followed by their smallest and largest value."""
+    typical, smallest, largest = map(format_value, (median(values), min(values), max(values)))
+    return f"{typical} ({smallest} to {largest})" if len(values) > 1 else typical
 
 
 def mebibytes(size_bytes: int) -> str:
