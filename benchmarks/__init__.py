@@ -6,5 +6,6 @@ themselves, and remove everything that they have started.
 - `speed` measures throughput, latency and memory.
 - `faults` checks correctness and availability.
 - `support` has the code that both share.
+- `figures` runs some of them on the compiled wheel, and writes their results into the manual.
 - `turns` counts the bytecodes per command, to compare two versions of the code.
 """

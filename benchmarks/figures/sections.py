@@ -1,0 +1,397 @@
+"""The tables and charts, made from the results that the benchmarks print as JSON."""
+
+import textwrap
+from collections.abc import Mapping, Sequence
+from statistics import median
+from typing import Any, Final
+
+import attrs
+
+from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PEER_LIMIT_S, PLAIN
+from benchmarks.speed.database_peers import FILE, POSTGRES
+from benchmarks.speed.restart import JOIN, RESTART
+from benchmarks.speed.search import OWN_TOOLS, REAL_BUGS, TOOLS, Search
+from benchmarks.speed.throughput import ETCD, LETO
+from benchmarks.support.picture import Bar, picture
+from benchmarks.support.report import REDIS, markdown_table, seconds, with_range
+
+Result = Mapping[str, Any]
+Rounds = Mapping[str, Sequence[float]]  # for each system, its value in each round
+_Row = tuple[str, str, str]  # of the README's table
+
+_LOSSES: Final = {
+    "killed": "killed (`kill -9`)",
+    "stopped in order": "stopped (SIGTERM)",
+    "frozen": "frozen (SIGSTOP)",
+}
+_PROGRAMS: Final = {
+    "web servers": "web servers",
+    "leto": "the `leto` server",
+    "replicate": "a replicated object",
+    "project": "a project of 100 modules",
+}
+_TOOL_HEADINGS: Final = {
+    "Leto": "`@world.test`",
+    "check_class": "`check_class`",
+    "stress": "stress loop",
+}
+_VERDICTS: Final = {"passes": "missed", "limit": "missed", "gives up": "missed", "notice": "notice"}
+_PEER_TOOL: Final = "frontrun"
+_PROSE_COLUMNS: Final = 100
+
+
+@attrs.frozen(kw_only=True)
+class Header:
+    """What was measured, when, and on what."""
+
+    version: str
+    commit: str
+    date: str
+    machine: str
+    peers: Mapping[str, str]  # their versions
+
+
+def format_sections(header: Header, results: Mapping[str, Result]) -> dict[str, str]:
+    """Return the Markdown of each section. `results` has the result of each part by its name."""
+    sections = {
+        "header": _header(header, results["throughput"]),
+        "throughput": _throughput(results["throughput"]),
+        "commands": _commands(results["commands"]),
+        "memory": _memory(results["memory"]),
+        "failover": _failover(results["gaps"]),
+        "clients": _clients(results["clients"]),
+        "long work": _long_work(results["snapshot_under_load"], results["restart"]),
+        "database": _database(results["database_peers"]),
+        "objects": _objects(results["replicated_calls"]),
+        "search": _search(results["search"]),
+        "simulation": _simulation(results["hosts"]),
+        "summary": _summary(header, results),
+    }
+    return {name: "\n".join(lines) for name, lines in sections.items()}
+
+
+def draw_charts(results: Mapping[str, Result]) -> dict[str, str]:
+    """Return the SVG of each chart by the name of its file."""
+    throughput = {
+        label: [Bar(name, _ratios(rates, name, REDIS)) for name in rates]
+        for label, rates in _request_rates(results["throughput"]).items()
+    }
+    failover = {
+        _LOSSES[loss].replace("`", ""): [Bar(name, gaps_s) for name, gaps_s in by_system.items()]
+        for loss, by_system in results["gaps"]["gaps_s"].items()
+    }
+    database = {
+        DATABASE_CASES[case]: [Bar(LETO, _ratios(rates, LETO, POSTGRES)), Bar(POSTGRES, [1])]
+        for case, rates in _database_rates(results["database_peers"]).items()
+    }
+    return {
+        "throughput.svg": picture(
+            "Requests per second, relative to redis-server (higher is better)", throughput
+        ),
+        "failover.svg": picture(
+            "Time without writes after the leader is lost (lower is better)", failover, seconds
+        ),
+        "database.svg": picture(
+            "Operations per second, relative to PostgreSQL (higher is better)", database
+        ),
+    }
+
+
+def _ratios(rounds: Rounds, system: str, reference: str) -> list[float]:
+    """Divide a system's value in each round by that of another system in the same round."""
+    return [ours / theirs for ours, theirs in zip(rounds[system], rounds[reference], strict=True)]
+
+
+def _typical(values: Sequence[float]) -> str:
+    return f"{median(values):,.0f}"
+
+
+def _paragraph(text: str) -> list[str]:
+    return textwrap.wrap(text, _PROSE_COLUMNS, break_on_hyphens=False, break_long_words=False)
+
+
+def _chart(file_name: str, description: str) -> list[str]:
+    return [f"![{description}](../images/{file_name})", ""]
+
+
+def _header(header: Header, throughput: Result) -> list[str]:
+    peers = ", ".join(f"{name} {version}" for name, version in header.peers.items())
+    return _paragraph(
+        f"Measured on {header.date}: the compiled wheel of Leto {header.version}, commit"
+        f" `{header.commit}`. Machine: {header.machine}; an `fdatasync` takes"
+        f" {throughput['fdatasync_ms']:.2f} ms. Peers: {peers}."
+    )
+
+
+def _label_of_load(comparison: Result) -> str:
+    clients, pipeline = comparison["load"]["clients"], comparison["load"]["pipeline"]
+    label = f"{comparison['command']}, {clients} {'clients' if clients > 1 else 'client'}"
+    return f"{label}, pipelines of {pipeline}" if pipeline > 1 else label
+
+
+def _request_rates(throughput: Result) -> dict[str, Rounds]:
+    return {_label_of_load(one): one["rates"] for one in throughput["comparisons"]}
+
+
+def _throughput(throughput: Result) -> list[str]:
+    rows = []
+    for comparison in throughput["comparisons"]:
+        rates, sample = comparison["rates"], comparison["samples"][LETO]
+        rows.append(
+            [
+                _label_of_load(comparison),
+                _typical(rates[LETO]),
+                with_range(_ratios(rates, LETO, REDIS)),
+                with_range(_ratios(rates, LETO, ETCD)) if ETCD in rates else "",
+                f"{sample['p50_ms']:.1f}/{sample['p99_ms']:.1f}",
+            ]
+        )
+    headings = "", "Leto, per second", f"Leto / {REDIS}", "Leto / etcd", "Latency in ms, p50/p99"
+    chart = _chart("throughput.svg", "The rates of Leto and etcd, relative to redis-server")
+    return [*chart, *markdown_table(headings, rows)]
+
+
+def _commands(commands: Result) -> list[str]:
+    rows = []
+    for case, label in COMMANDS.items():
+        times_us = {
+            name: [cost["processor_us"] for cost in costs]
+            for name, costs in commands["rounds"][case].items()
+        }
+        ratios = _ratios(times_us, COMPILED, REDIS), _ratios(times_us, PLAIN, COMPILED)
+        rows.append([label, _typical(times_us[COMPILED]), *map(with_range, ratios)])
+    return markdown_table(("", "Leto, µs", f"Leto / {REDIS}", "Not compiled / compiled"), rows)
+
+
+def _memory(memory: Result) -> list[str]:
+    leto, redis = memory["servers"][LETO], memory["servers"][REDIS]
+    columns = leto["bytes_per_key"], redis["bytes_per_key"], leto["counted_bytes_per_key"]
+    rows = [[shape, *(f"{column[shape]:,}" for column in columns)] for shape in columns[0]]
+    sizes = (
+        f"An empty node takes {leto['empty_bytes'] / 1e6:.0f} MB, and"
+        f" {leto['warm_bytes'] / 1e6:.0f} MB once it keeps a part of its log in memory."
+    )
+    return [*markdown_table(("Bytes per key", LETO, REDIS, "Counted by Leto"), rows), "", sizes]
+
+
+def _failover(gaps: Result) -> list[str]:
+    rows = [
+        [_LOSSES[loss], with_range(gaps_s[LETO], seconds), with_range(gaps_s[ETCD], seconds)]
+        for loss, gaps_s in gaps["gaps_s"].items()
+    ]
+    chart = _chart("failover.svg", "The time without writes in Leto and in etcd")
+    return [*chart, *markdown_table(("The leader is", LETO, ETCD), rows)]
+
+
+def _clients(clients: Result) -> list[str]:
+    faults = "killed", "frozen", "replaced"
+    rows = [
+        [
+            name,
+            *(seconds(seen["gaps_s"][fault]) for fault in faults),
+            str(sum(sum(errors.values()) for errors in seen["errors"].values())),
+            str(seen["twice"]),
+        ]
+        for name, seen in clients["seen"].items()
+    ]
+    headings = "Longest time without a write", *faults, "Errors", "Writes applied twice"
+    lost = sum(seen["lost"] for seen in clients["seen"].values())
+    total = f"Acknowledged writes that were lost in all {len(faults) * clients['times']} faults: {lost}."
+    return [*markdown_table(headings, rows), "", total]
+
+
+def _long_work(snapshot: Result, restart: Result) -> list[str]:
+    waits = {wait["what"]: wait for wait in restart["waits"]}
+    rows = [
+        [
+            "The leader takes a snapshot",
+            seconds(snapshot["snapshot_s"]),
+            f"{seconds(snapshot['during']['longest_s'])} for `SET`",
+        ],
+        ["All nodes restart, until the first read", seconds(waits[RESTART]["took_s"]), ""],
+        [
+            "A new node joins, until it votes",
+            seconds(waits[JOIN]["took_s"]),
+            f"{seconds(waits[JOIN]['ping_s'])} for `PING`",
+        ],
+    ]
+    return markdown_table((f"With {restart['keys']:,} keys", "Time", "Longest wait"), rows)
+
+
+def _database_rates(database: Result) -> dict[str, Rounds]:
+    return {
+        case: {
+            name: [run[name] for run in database["rates"][case]] for name in (LETO, FILE, POSTGRES)
+        }
+        for case in DATABASE_CASES
+    }
+
+
+def _database(database: Result) -> list[str]:
+    rows = [
+        [
+            DATABASE_CASES[case],
+            _typical(rates[LETO]),
+            *(with_range(_ratios(rates, LETO, peer)) for peer in (FILE, POSTGRES)),
+        ]
+        for case, rates in _database_rates(database).items()
+    ]
+    headings = "", "Leto, per second", f"Leto / {FILE}", f"Leto / {POSTGRES}"
+    chart = _chart("database.svg", "The rates of the replicated database, relative to PostgreSQL")
+    return [*chart, *markdown_table(headings, rows)]
+
+
+def _call_costs(calls: Result) -> tuple[str, str]:
+    """Return the processor time of a call, and its ratio to PySyncObj's."""
+    times_us = {one["library"]: [s * 1e6 for s in one["call_s"]] for one in calls["times"]}
+    return f"{_typical(times_us['leto'])} µs", with_range(_ratios(times_us, "leto", "pysyncobj"))
+
+
+def _objects(calls: Result) -> list[str]:
+    row = ["Processor time of a call", *_call_costs(calls)]
+    return markdown_table(("", LETO, "Leto / PySyncObj"), [row])
+
+
+@attrs.frozen
+class _Searches:
+    """The searches for the real bugs. A tool has no search for a bug whose test it cannot run."""
+
+    searches: Sequence[Search]
+
+    @classmethod
+    def from_result(cls, result: Result) -> "_Searches":
+        return cls([Search(**one) for one in result["searches"]])
+
+    @property
+    def bugs(self) -> Sequence[str]:
+        return list(dict.fromkeys(one.pair for one in self.searches))
+
+    def times_s(self, tools: Sequence[str]) -> dict[str, float]:
+        """Return the shortest time in which one of the tools found each bug.
+
+        A failure is no find if the tool also blames the correct release.
+        """
+        times_s: dict[str, float] = {}
+        for one in self.searches:
+            if one.tool in tools and one.faulty == "fails" and not one.is_false_alarm:
+                times_s[one.pair] = min(one.processor_s, times_s.get(one.pair, one.processor_s))
+        return times_s
+
+    def count_runs(self, tool: str) -> int:
+        return sum(one.tool == tool for one in self.searches)
+
+    def format_own_finds(self) -> str:
+        return f"{len(self.times_s(OWN_TOOLS))} of {len(self.bugs)}"
+
+    def ratios_to_peer(self) -> list[float]:
+        """Return the ratio of Leto's time to frontrun's, for each bug that both find."""
+        ours, theirs = self.times_s(OWN_TOOLS), self.times_s([_PEER_TOOL])
+        return [ours[bug] / theirs[bug] for bug in ours if bug in theirs]
+
+
+def _format_search(search: Search) -> str:
+    if search.is_false_alarm:
+        return "false alarm"
+    if search.faulty == "fails":
+        return seconds(search.processor_s)
+    return _VERDICTS.get(search.faulty, "error")
+
+
+def _search(result: Result) -> list[str]:
+    searches = _Searches.from_result(result)
+    tools = [tool for tool in TOOLS if searches.count_runs(tool)]
+    cells = {(one.pair, one.tool): _format_search(one) for one in searches.searches}
+    rows = [
+        [f"[{bug}]({REAL_BUGS[bug]['report']})", *(cells.get((bug, tool), "") for tool in tools)]
+        for bug in searches.bugs
+    ]
+    finds = [f"{len(searches.times_s([tool]))} of {searches.count_runs(tool)}" for tool in tools]
+    headings = "Bug", *(_TOOL_HEADINGS.get(tool, tool) for tool in tools)
+    total = (
+        f"Together, Leto's searches find **{searches.format_own_finds()}** bugs. The other tools get"
+        f" {PEER_LIMIT_S} s of processor time for each."
+    )
+    return [*markdown_table(headings, [*rows, ["**Found**", *finds]]), "", total]
+
+
+def _speed(hosts: Result, program: str) -> str:
+    return f"{dict(hosts['speeds'])[program]:,.1f}"
+
+
+def _simulation(hosts: Result) -> list[str]:
+    rows = [[label, _speed(hosts, program)] for program, label in _PROGRAMS.items()]
+    return markdown_table(("Program", "Simulated seconds per second of processor time"), rows)
+
+
+def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
+    """Return the README's table."""
+    rows = [*_simulator_rows(results), *_library_rows(results), *_server_rows(results)]
+    introduction = f"Leto {header.version}, compiled, with all nodes and clients on one machine:"
+    lines = [f"| {' | '.join(row)} |" for row in rows]
+    return [introduction, "", "| What | Leto | Compared with |", "|---|---|---|", *lines]
+
+
+def _simulator_rows(results: Mapping[str, Result]) -> list[_Row]:
+    searches = _Searches.from_result(results["search"])
+    times_s, ratios = [*searches.times_s(OWN_TOOLS).values()], searches.ratios_to_peer()
+    peer_finds, peer_runs = len(searches.times_s([_PEER_TOOL])), searches.count_runs(_PEER_TOOL)
+    return [
+        (
+            (
+                "**Simulator**: known bugs in real packages, found with the default settings. A"
+                " model wrote their tests, and the search was developed with some of them."
+            ),
+            searches.format_own_finds(),
+            f"frontrun finds {peer_finds} of the {peer_runs} that it can run",
+        ),
+        (
+            "Median processor time to find one",
+            seconds(median(times_s)) if times_s else "",
+            f"{with_range(ratios)} times frontrun's" if ratios else "",
+        ),
+    ]
+
+
+def _rate_row(what: str, rates: Rounds, peer: str, description: str) -> _Row:
+    ratios = with_range(_ratios(rates, LETO, peer))
+    return what, _typical(rates[LETO]), f"{ratios} times {description}"
+
+
+def _library_rows(results: Mapping[str, Result]) -> list[_Row]:
+    database = _database_rates(results["database_peers"])
+    call_time, call_ratio = _call_costs(results["replicated_calls"])
+    return [
+        _rate_row(
+            "**Database**: transactions per second, with 24 writers",
+            database["24 transactions, different pages"],
+            POSTGRES,
+            "PostgreSQL with a synchronous standby",
+        ),
+        _rate_row(
+            "Cold scans of 200,000 rows per second",
+            database["cold scan"],
+            FILE,
+            "a local SQLite file",
+        ),
+        ("**Object**: processor time of a call", call_time, f"{call_ratio} times PySyncObj's"),
+    ]
+
+
+def _server_rows(results: Mapping[str, Result]) -> list[_Row]:
+    requests, gaps_s = _request_rates(results["throughput"]), results["gaps"]["gaps_s"]
+
+    def failover_row(what: str, loss: str) -> _Row:
+        ours, theirs = (seconds(median(gaps_s[loss][name])) for name in (LETO, ETCD))
+        return f"Median failover after {what}", ours, f"{theirs} in etcd"
+
+    return [
+        _rate_row(
+            "**Server**: `SET` per second, with three nodes and 50 clients",
+            requests["SET, 50 clients"],
+            REDIS,
+            "one redis-server that syncs every write",
+        ),
+        _rate_row("`GET` per second, likewise", requests["GET, 50 clients"], REDIS, "that server"),
+        failover_row("`kill -9` of the leader, before clients reconnect", "killed"),
+        failover_row("the leader goes silent, as in a power failure", "frozen"),
+    ]

@@ -1,0 +1,175 @@
+"""The figures, from results that have the benchmarks' own types and pass through their JSON."""
+
+import json
+from collections import Counter
+from xml.etree import ElementTree as ET
+
+import pytest
+
+from benchmarks.faults import clients
+from benchmarks.figures.installation import ROOT
+from benchmarks.figures.pages import IMAGES, PAGES, write_pages
+from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PLAIN
+from benchmarks.figures.sections import Header, draw_charts, format_sections
+from benchmarks.speed import (
+    commands,
+    database_peers,
+    gaps,
+    hosts,
+    memory,
+    replicated_calls,
+    restart,
+    search,
+    snapshot_under_load,
+    throughput,
+    workloads,
+)
+from benchmarks.support.processes import Failure
+from benchmarks.support.report import REDIS, as_document
+from tests.support.services import SERVICES
+
+HEADER = Header(
+    version="1.2.3", commit="0123abcd", date="2030-01-02", machine="2 cores", peers={"etcd": "3.4"}
+)
+BUGS = list(search.REAL_BUGS)
+
+
+def as_json(result):
+    return json.loads(as_document(result))
+
+
+def throughput_result():
+    rates = {"Leto": [100, 300, 200], REDIS: [1000, 600, 800], "etcd": [50, 50, 50]}
+    samples = {"Leto": throughput.Sample(requests_per_s=200, p50_ms=1, p99_ms=2)}
+    comparisons = [
+        throughput.Comparison(command=command, load=load, samples=samples, rates=rates)
+        for load in throughput.LOADS
+        for command in throughput.COMMANDS
+    ]
+    return throughput.Throughput(comparisons=tuple(comparisons), rounds=3, fdatasync_ms=0.25)
+
+
+def commands_result():
+    costs = [workloads.Cost(processor_us=9, user_us=5, operations_per_s=100, log_entries=1)]
+    rounds = {label: dict.fromkeys((COMPILED, PLAIN, REDIS), costs) for label in COMMANDS}
+    return commands.Costs(rounds=rounds, round_count=1, memory_use=None)
+
+
+def memory_result():
+    sizes = {"string": 200}
+    server = memory.ServerMemory(
+        empty_bytes=1, warm_bytes=2, bytes_per_key=sizes, counted_bytes_per_key=sizes
+    )
+    return memory.Memory(servers={"Leto": server, REDIS: server})
+
+
+def clients_result():
+    errors = {fault: Counter({"closed": 2}) for fault in clients.FAULTS}
+    gaps_s = dict.fromkeys(clients.FAULTS, 0.5)
+    seen = clients.Seen(errors=errors, gaps_s=gaps_s, acknowledged=9, lost=0, twice=1)
+    return clients.Survey(times=1, seen={"redis-py": seen})
+
+
+def snapshot_result():
+    waits = snapshot_under_load.Gaps(writes=9, median_s=0.001, longest_s=0.03)
+    return snapshot_under_load.SnapshotUnderLoad(
+        keys=9,
+        filled_in_s=1,
+        snapshot_s=2,
+        without=waits,
+        during=waits,
+        terms_before={},
+        terms_after={},
+        leader_memory_bytes=1,
+        leader_disk_bytes=1,
+        violations=(),
+    )
+
+
+@pytest.fixture
+def results():
+    waits = [restart.Wait(what=one, took_s=1, ping_s=1) for one in (restart.RESTART, restart.JOIN)]
+    database_run = {"Leto": 100, database_peers.FILE: 4000, database_peers.POSTGRES: 400}
+    times = [replicated_calls.Times(name, [1], [1e-4]) for name in replicated_calls.LIBRARIES]
+    speeds = tuple((program, 5.0) for program in ("project", *SERVICES))
+    results = {
+        "throughput": throughput_result(),
+        "commands": commands_result(),
+        "memory": memory_result(),
+        "gaps": gaps.Gaps(gaps_s={loss: {"Leto": [0.04], "etcd": [1.2]} for loss in gaps.SIGNALS}),
+        "clients": clients_result(),
+        "snapshot_under_load": snapshot_result(),
+        "restart": restart.Restart(keys=9, processor_s=1, waits=tuple(waits), violations=()),
+        "database_peers": database_peers.Outcome({case: [database_run] for case in DATABASE_CASES}),
+        "replicated_calls": replicated_calls.Comparison(times),
+        "hosts": hosts.Speeds(speeds=speeds, project_runs=1, peaks_mb=(1, 1)),
+        "search": search.Comparison((search.Search("Leto", BUGS[0], "passes", "passes", 1, 1),), 0),
+    }
+    return {name: as_json(result) for name, result in results.items()}
+
+
+def test_a_ratio_compares_each_round_with_the_same_round_of_the_peer(results):
+    sections = format_sections(HEADER, results)
+
+    # 100 / 1000, 300 / 600 and 200 / 800
+    assert "| SET, 50 clients | 200 | 0.25 (0.10 to 0.50) |" in sections["throughput"]
+    assert "| 200 | 0.25 (0.10 to 0.50) times one redis-server" in sections["summary"]
+
+
+def test_the_search_counts_every_bug_once_and_no_false_alarm_as_a_find(results):
+    complete = [bug for bug in BUGS if not search.REAL_BUGS[bug].get("is_fix_incomplete")]
+    found_twice, found_by_check_class, missed, blamed = complete[:4]
+    searches = [
+        search.Search("Leto", found_twice, "fails", "passes", 2, 1),
+        search.Search("check_class", found_twice, "fails", "passes", 3, 1),
+        search.Search("frontrun", found_twice, "fails", "passes", 0.5, 1),
+        search.Search("check_class", found_by_check_class, "fails", "passes", 1, 1),
+        search.Search("Leto", missed, "passes", "passes", 1, 1),
+        search.Search("frontrun", missed, "fails", "passes", 1, 1),
+        search.Search("Leto", blamed, "fails", "fails", 1, 1),
+    ]
+    results["search"] = as_json(search.Comparison(tuple(searches), 0))
+
+    sections = format_sections(HEADER, results)
+
+    assert "| 2 of 4 | frontrun finds 2 of the 2 " in sections["summary"]
+    assert "| 4.00 times frontrun's" in sections["summary"]
+    assert "| false alarm |" in sections["search"]
+    assert "| **Found** | 1 of 3 | 2 of 2 | 2 of 2 |" in sections["search"]
+
+
+def test_the_pages_get_every_section_and_show_every_chart(results, tmp_path):
+    sections, charts = format_sections(HEADER, results), draw_charts(results)
+
+    write_pages(ROOT, tmp_path, sections, charts)
+
+    text = "".join((tmp_path / page).read_text() for page in PAGES)
+    assert [] == [name for name, section in sections.items() if section not in text]
+    assert [] == [name for name in charts if f"(../images/{name})" not in text]
+    assert all(ET.parse(tmp_path / IMAGES / name).getroot().tag.endswith("svg") for name in charts)
+
+
+def test_new_figures_leave_nothing_of_the_old_ones_and_keep_the_prose(results, tmp_path):
+    sections = format_sections(HEADER, results)
+    once, twice = tmp_path / "once", tmp_path / "twice"
+    write_pages(ROOT, once, sections, {})
+    write_pages(ROOT, twice, dict.fromkeys(sections, "old"), {})
+
+    write_pages(twice, twice, sections, {})
+
+    for page in PAGES:
+        assert (once / page).read_text() == (twice / page).read_text()
+        assert headings_of(ROOT / page) == headings_of(twice / page)
+
+
+def headings_of(page):
+    return [line for line in page.read_text().splitlines() if line.startswith("#")]
+
+
+def test_nothing_is_written_if_a_section_has_no_place(results, tmp_path):
+    sections = format_sections(HEADER, results) | {"new": "text"}
+
+    with pytest.raises(Failure, match="'new'"):
+        write_pages(ROOT, tmp_path, sections, draw_charts(results))
+
+    assert [] == list(tmp_path.iterdir())
