@@ -179,6 +179,27 @@ def test_a_shard_that_stays_slow_loses_the_oldest_messages_and_holds_up_no_write
     assert 0 < 120 - len(numbers) == lost_count(beside_one_node, leader)
 
 
+@pytest.mark.plain
+def test_a_shard_that_works_steadily_on_a_slow_processor_loses_nothing(
+    beside_one_node, world, monkeypatch
+):
+    monkeypatch.setattr(relay_queue, "_FULL_BYTES", 300_000)  # about one batch
+    monkeypatch.setattr(relay_queue, "_BACKLOG_BYTES_MAX", 600_000)
+    leader, (other,) = beside_one_node.leader, beside_one_node.new
+    subscriber, publisher = subscribe(world, other), world.client(leader)
+    (queue,) = leader.door._shard_manager.message_relay._queues.values()
+    other.holds_disk = True
+
+    for first in range(0, 9_000, 1_500):
+        publish(publisher, range(first, first + 1_500))
+        world.run(5)
+        pass_one_batch(beside_one_node, leader, after_ms=len(queue._batch) * 6 // 10)
+    other.release_disk()
+    world.run(100)
+
+    assert list(range(9_000)) == numbers_at(subscriber)
+
+
 def test_writes_do_not_wait_for_the_whole_backlog_of_a_shard_that_has_recovered(
     beside_one_node, world
 ):
