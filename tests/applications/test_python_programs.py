@@ -10,9 +10,11 @@ import sys
 import time
 from pathlib import Path
 
+import kombu
 import pytest
 import redis
 from django.conf import settings as django_settings
+from kombu.transport.redis import QoS
 from limits import parse, storage, strategies
 from rq import Queue, SimpleWorker
 
@@ -83,6 +85,30 @@ def test_celery_does_every_task_and_returns_its_result(cluster):
             worker.wait(30)
 
     assert [2 * number for number in range(MANY)] == json.loads(said.stdout), said.stderr
+
+
+def test_the_manuals_patch_returns_celerys_jobs_while_other_jobs_are_acknowledged(
+    cluster, monkeypatch
+):
+    page = (HERE.parents[1] / "docs/reference/guarantees-in-detail.md").read_text()
+    monkeypatch.setattr(QoS, "restore_by_tag", QoS.restore_by_tag)  # so that the patch is undone
+    exec(page.split("# celery_restore.py")[1].split("```")[0], {})
+    url = f"redis://127.0.0.1:{cluster.leader.port}"
+    with kombu.Connection(url) as connection, redis.Redis.from_url(url) as other:
+        queue, channel = connection.SimpleQueue("prefetched"), connection.default_channel
+        queue.put("job")
+        queue.get(block=False)
+        restore, changes = channel._do_restore_message, iter(range(10))
+
+        def restore_beside_other_worker(*args):
+            other.hset("unacked", "other", next(changes))
+            restore(*args)
+
+        channel._do_restore_message = restore_beside_other_worker
+        channel.qos.restore_unacked()
+
+        assert (1, b"0") == (other.llen("prefetched"), other.hget("unacked", "other"))
+        other.delete("unacked", "prefetched")
 
 
 def test_rq_does_every_job(cluster):

@@ -300,8 +300,8 @@ class RelayQueue:
     def _send_batch(self, connection: ShardConnection) -> None:
         waiting, batch, bytes_left = self._waiting, self._batch, _BATCH_BYTES_MAX
         # A busy shard that works steadily accepts a smaller batch in time, and so is not sick.
-        is_in_doubt = self._slow_batches_us > 0 and not self._is_sick
-        count_max = _BATCH_MESSAGES_MAX // 4 if is_in_doubt else _BATCH_MESSAGES_MAX
+        may_be_busy = self._slow_batches_us > 0 and not self._is_sick
+        count_max = _BATCH_MESSAGES_MAX // 4 if may_be_busy else _BATCH_MESSAGES_MAX
         while waiting and bytes_left > 0 and len(batch) < count_max:
             batch.append(waiting.popleft())
             bytes_left -= _size_of(batch[-1])
