@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from leto.kv import COMMANDS, command_reply
-from leto.resp import ErrorReply, MapReply, encode_request
+from leto.resp import ErrorReply, MapReply, Simple, encode_request
 from tests.leto.server.conftest import World
 from tests.support.redis_agreement import MANY_COMMANDS, Redis, as_read
 
@@ -113,7 +113,6 @@ def test_commands_have_the_categories_and_keys_that_redis_gives_them(redis):
             continue  # it is Leto's own
         ours = as_read(command_reply((b"COMMAND", b"INFO", name.encode())))[0]
         (categories, keys), (our_categories, our_keys) = described(theirs), described(ours)
-        assert sorted(map(str, categories.members)) == sorted(map(str, our_categories.members)), (
-            name
-        )
+        added_in_7_2 = {Simple("@blocking")} if name == "wait" else set()
+        assert {*categories.members, *added_in_7_2} == set(our_categories.members), name
         assert name in keys_told_otherwise or keys == our_keys, name

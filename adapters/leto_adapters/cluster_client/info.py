@@ -43,7 +43,7 @@ def list_other_shards(info: NodeInfo) -> Sequence[Shard]:
     """
     shards: list[Shard] = []
     for fields in map(parse_subfields, numbered_fields(info.fields, "group")):
-        name_address_pairs = [node.partition("@") for node in fields["nodes"].split(";")]
+        name_address_pairs = [node.rpartition("@") for node in fields["nodes"].split(";")]
         nodes = {
             name: address
             for name, _, text in name_address_pairs

@@ -4,6 +4,7 @@ from typing import Final
 
 from leto.kv import find_command
 from leto.resp import Request, encode_request
+from leto.resp.quoting import escape_unprintable
 from leto.server.clients.connection_state import ClientState, SubscriptionKind
 from leto.server.clients.connections import ClientConnection
 
@@ -40,7 +41,7 @@ def format_client_info(connection: ClientConnection, current_request: Request = 
         "tot-mem": request_bytes + connection.replies.unsent_bytes,
         "events": "r",
         "cmd": full_command_name(connection.last_command),
-        "user": connection.identity.name.decode("utf-8", "replace"),
+        "user": escape_unprintable(connection.identity.name.decode("utf-8", "replace")),
         "redir": -1 if tracking is None else tracking.redirect_client_id,
         "resp": connection.protocol,
         "lib-name": connection.library_info.get("lib-name", b"").decode(),

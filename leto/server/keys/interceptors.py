@@ -10,7 +10,7 @@ Invariants:
 
 from typing import TYPE_CHECKING, Final
 
-from leto.kv import Command, KeyValueMachine, Kind, command_for, find_command
+from leto.kv import FORWARDED, Command, KeyValueMachine, Kind, command_for, find_command
 from leto.resp import OK, ErrorReply, Request
 from leto.server.clients.connections import ClientConnection
 from leto.server.host.host import Host
@@ -28,7 +28,11 @@ _ESCAPE_TABLE: Final = {
     **{ord(character): f"\\{name}" for character, name in zip("\n\r\t\a\b", "nrtab", strict=True)},
 }
 # Commands that may contain a password, and the index of the first argument to redact.
-_FIRST_SECRET_ARG: Final = {"acl": 2, "auth": 1, "hello": 2}
+_FIRST_SECRET_ARG: Final = {b"acl": 2, b"auth": 1, b"hello": 2}
+# Leto has only the first of these, but tools for Redis and Valkey also set the others.
+_SECRET_PARAMETERS: Final = frozenset(
+    b"requirepass masterauth primaryauth tls-key-file-pass tls-client-key-file-pass".split()
+)
 # Commands that do not run in the state machine, but whose replies depend on the shard.
 _SHARD_DEPENDENT_COMMANDS: Final = frozenset({"acl", "cluster", "config", "exec", "watch"})
 
@@ -253,14 +257,22 @@ class Interceptors:
 
 def _redact_passwords(request: Request) -> list[bytes]:
     """Return the request's arguments, with any that may be a password replaced by `(redacted)`."""
-    name = request[0].decode("latin-1").lower()
-    visible_count = _FIRST_SECRET_ARG.get(name, len(request))
-    if (
-        name == "raft"
-        and len(request) > len(("RAFT", "OVERRIDE"))
-        and request[1].upper() == b"OVERRIDE"
-    ):
-        return [*request[:2], *_redact_passwords(request[2:])]
-    if name == "config" and any(arg.lower() == b"requirepass" for arg in request):
-        visible_count = 2
+    start = 0  # of the command, after the wrappers of two words each
+    while start + 2 < len(request) and _is_wrapper(request[start], request[start + 1]):
+        start += 2
+    visible_count = start + _count_visible_args(request[start:])
     return [*request[:visible_count], *[b"(redacted)"] * (len(request) - visible_count)]
+
+
+def _is_wrapper(name: bytes, argument: bytes) -> bool:
+    return name.upper() == FORWARDED or (name.upper(), argument.upper()) == (b"RAFT", b"OVERRIDE")
+
+
+def _count_visible_args(request: Request) -> int:
+    """Return how many arguments precede the first one that may be a password or its hash."""
+    name = request[0].lower()
+    if name == b"config" and not _SECRET_PARAMETERS.isdisjoint(map(bytes.lower, request)):
+        return 2
+    if name == b"raft" and [arg.upper() for arg in request[1:2]] == [b"SHARED"]:
+        return 3  # the state of a shard includes its users
+    return _FIRST_SECRET_ARG.get(name, len(request))

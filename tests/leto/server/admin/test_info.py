@@ -2,9 +2,11 @@
 
 import re
 
+import attrs
 import pytest
 
 from leto.resp import OK
+from leto.server.node_info import NodeInfo, parse_info
 
 
 def fields(client, sections=""):
@@ -154,3 +156,18 @@ def test_the_memory_fields_agree_with_each_other(world):
     assert data == used - int(seen["mem_not_counted_for_evict"])
     assert used == stats[b"total.allocated"]
     assert used - data == int(seen["used_memory_overhead"]) == stats[b"overhead.total"]
+
+
+def test_a_name_with_a_comma_is_reported_completely(world):
+    machine = world.machine()
+    machine.settings = attrs.evolve(machine.settings, name="rack,role=1")
+    machine.start()
+    world.leader()
+
+    (member,) = NodeInfo.parse(parse_info(world.client(machine).execute("INFO raft"))).members
+
+    assert ("rack,role=1", "voter") == (member.name, member.role)
+
+
+def test_waiting_for_replicas_counts_as_blocking(world):
+    assert {b"wait", b"waitaof"} <= set(world.client(world.founded()).execute("ACL CAT blocking"))
