@@ -55,15 +55,16 @@ def parse_filters(
     """
     filters, position = ClientFilters(skips_caller), 0
     while position < len(args):
-        name, values = args[position].upper(), args[position + 1 :]
+        name = args[position].upper()
+        base_name = name.removeprefix(_NEGATION_PREFIX)
+        value_count = _count_ids(args, position + 1) if base_name == b"ID" else 1
+        values = args[position + 1 : position + 1 + value_count]
         if not values:
             return errors.SYNTAX
-        base_name = name.removeprefix(_NEGATION_PREFIX)
-        value_count = _count_leading_ids(values) if base_name == b"ID" else 1
         if name == b"SKIPME" and values[0].upper() in {b"YES", b"NO"}:
             filters.skips_caller = values[0].upper() == b"YES"
         else:
-            predicate = _parse_predicate(access, name, base_name, values[:value_count])
+            predicate = _parse_predicate(access, name, base_name, values)
             if isinstance(predicate, ErrorReply):
                 return predicate
             filters.predicates[name] = (
@@ -77,12 +78,12 @@ def _does_not_match(predicate: ClientPredicate, connection: ClientConnection) ->
     return not predicate(connection)
 
 
-def _count_leading_ids(values: Request) -> int:
-    """Return how many values belong to an ID filter: the first, and the integers that follow it."""
-    count = 1
-    while count < len(values) and parse_integer(values[count]) is not None:
-        count += 1
-    return count
+def _count_ids(args: Request, start: int) -> int:
+    """Return how many values an ID filter has: the one at `start`, and the integers after it."""
+    end = start + 1
+    while end < len(args) and parse_integer(args[end]) is not None:
+        end += 1
+    return end - start
 
 
 def _parse_predicate(

@@ -91,18 +91,19 @@ def hello(
         protocol = RESP2 if version == RESP2 else RESP3
     credentials: tuple[bytes, bytes] | None = None
     name = connection.client_name
-    options = request[2:]
-    while options:
-        match options[0].upper(), options[1:]:
-            case b"AUTH", (user, password, *rest):
+    index = 2
+    while index < len(request):
+        match request[index].upper(), request[index + 1 : index + 3]:
+            case b"AUTH", (user, password):
                 credentials = user, password
-            case b"SETNAME", (name, *rest):
+                index += 3
+            case b"SETNAME", (name, *_):
                 if not is_valid_client_name(name):
                     return INVALID_CLIENT_NAME
+                index += 2
             case _:
-                option_text = options[0].decode("utf-8", "surrogateescape")
+                option_text = request[index].decode("utf-8", "surrogateescape")
                 return ErrorReply(f"ERR Syntax error in HELLO option '{option_text}'")
-        options = tuple(rest)
     rejection = access.authenticate(connection, *credentials, b"HELLO") if credentials else None
     if rejection is None and access.needs_auth(connection):
         rejection = _HELLO_NEEDS_AUTH

@@ -277,18 +277,18 @@ class _Release:
         id_texts: Request = ()
         index = 0
         while index < len(args):
-            option, following = args[index].upper(), args[index + 1 :]
+            option = args[index].upper()
             index += 1
-            if option == b"IDS" and following:
+            if option == b"IDS" and index < len(args):
                 count = read_integer_in_range(
-                    following[0], 1, errors.XNACK_ID_COUNT_NOT_POSITIVE, _IDS_MAX
+                    args[index], 1, errors.XNACK_ID_COUNT_NOT_POSITIVE, _IDS_MAX
                 )
-                if count >= len(following):
+                id_texts = args[index + 1 : index + 1 + count]
+                if len(id_texts) < count:
                     raise CommandError(errors.XNACK_WRONG_ID_COUNT)
-                id_texts = following[1 : 1 + count]
                 index += 1 + count
-            elif option == b"RETRYCOUNT" and following:
-                self.delivery_count = read_at_least(following[0], 0, errors.NEGATIVE_RETRY_COUNT)
+            elif option == b"RETRYCOUNT" and index < len(args):
+                self.delivery_count = read_at_least(args[index], 0, errors.NEGATIVE_RETRY_COUNT)
                 index += 1
             elif option == b"FORCE":
                 self.is_forced = True

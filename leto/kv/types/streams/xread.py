@@ -168,7 +168,8 @@ class XreadOptions:
         """Parse an XREAD request, or an XREADGROUP request if `is_group`; raise `CommandError`."""
         index = 1
         while index < len(arguments) and not self.streams:
-            option, following = arguments[index].upper(), arguments[index + 1 :]
+            # No option has more than two values. A longer slice would make the parsing quadratic.
+            option, following = arguments[index].upper(), arguments[index + 1 : index + 3]
             if option in {b"GROUP", b"NOACK", b"CLAIM"} and not is_group:
                 raise CommandError(errors.only_for_xreadgroup(option))
             if option in {b"COUNT", b"BLOCK"} and following:
@@ -176,17 +177,9 @@ class XreadOptions:
                 index += 1
                 self.block_position = index if option == b"BLOCK" else self.block_position
             elif option == b"STREAMS" and following:
-                if len(following) % 2:
-                    is_quoted = self.command_level >= QUOTED_XREAD_ERRORS_LEVEL
-                    raise CommandError(
-                        errors.unbalanced_streams(is_group=is_group, is_quoted=is_quoted)
-                    )
-                stream_count = len(following) // 2
-                self.streams = tuple(
-                    zip(following[:stream_count], following[stream_count:], strict=True)
-                )
+                self._read_streams(arguments[index + 1 :], is_group=is_group)
             elif option == b"GROUP" and len(following) > 1:
-                self.group, self.consumer = following[:2]
+                self.group, self.consumer = following
                 index += 2
             elif option == b"NOACK":
                 self.is_noack = True
@@ -200,6 +193,14 @@ class XreadOptions:
             raise CommandError(errors.SYNTAX)
         if is_group and self.group is None:
             raise CommandError(errors.MISSING_GROUP)
+
+    def _read_streams(self, args: Request, *, is_group: bool) -> None:
+        """Parse the keys and ids that follow STREAMS."""
+        if len(args) % 2:
+            is_quoted = self.command_level >= QUOTED_XREAD_ERRORS_LEVEL
+            raise CommandError(errors.unbalanced_streams(is_group=is_group, is_quoted=is_quoted))
+        stream_count = len(args) // 2
+        self.streams = tuple(zip(args[:stream_count], args[stream_count:], strict=True))
 
     def _read_idle_time(self, text: bytes) -> None:
         """Parse the min-idle-time of the CLAIM option."""
