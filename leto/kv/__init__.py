@@ -20,7 +20,7 @@ It does not depend on the log, the network or a clock. Reading order:
 - `script_recording`: records a script's writes, and replays them.
 - `sharding`: which shard owns a key.
 - `eviction`: which keys may be evicted.
-- `acl`: users and their permissions.
+- `acl`: users and their permissions, and `acl_patterns`: their keys and channels.
 - `events` and `event_classes`: keyspace notifications, and the setting that enables them.
 - `errors`: error replies.
 - `digests`: XXH3 digests.

@@ -20,14 +20,19 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from leto.kv.acl_patterns import MatchBudget, PatternSet
 from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.options import option_arg_counts
 from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.commands.table import FORMER_NAMES, Command, command_for, find_command
-from leto.kv.generic.glob import Glob, compile_glob
 from leto.kv.requests.classify import session_inner_request
 from leto.kv.storage.databases import USERS_DB, Databases
-from leto.levels import CONTROL_COMMANDS_LEVEL, REDIS_8_LEVEL, level_of_version
+from leto.levels import (
+    CONTROL_COMMANDS_LEVEL,
+    EXACT_SORT_CHECK_LEVEL,
+    REDIS_8_LEVEL,
+    level_of_version,
+)
 from leto.resp import OK, ErrorReply, MapReply, SetReply
 
 if TYPE_CHECKING:
@@ -55,6 +60,9 @@ _PATTERN_AFTER_WILDCARD: Final = (
     "Adding a pattern after the * pattern (or the 'all{0}' flag) is not valid and does not have any"
     " effect. Try 'reset{0}' to start with an empty list of {1}"
 )
+_TOO_LONG: Final = (
+    "the keys or channels are too long or too many to be matched with the user's ACL patterns"
+)
 _INVALID_USERNAME: Final = ErrorReply("ERR Usernames can't contain spaces or null characters")
 BOOTSTRAP_USER: Final = b"FOUND"
 
@@ -65,7 +73,7 @@ class Denial:
 
     Attributes:
         reason: The kind of thing that is denied: `command`, `key`, `channel`, or `option` for an
-            option of SORT.
+            option of SORT. It is `length` if the check has exhausted its `MatchBudget`.
         name: The name of that command, key, channel or option.
     """
 
@@ -74,6 +82,8 @@ class Denial:
 
     def describe(self, username: bytes) -> str:
         """Say what is denied to whom, as ACL DRYRUN does."""
+        if self.reason == "length":
+            return _TOO_LONG
         verb = "run" if self.reason == "command" else "access"
         user_text, denied_name = [
             text.decode("utf-8", "surrogateescape") for text in (username, self.name)
@@ -103,7 +113,7 @@ class Denial:
         """Build the error reply. As in Redis, it does not reveal which key or channel is denied."""
         if self.reason == "option":
             return self._sort_option_error()
-        if self.reason == "command":
+        if self.reason in {"command", "length"}:
             return ErrorReply(f"{prefix} {self.describe(username)}")
         return ErrorReply(f"{prefix} No permissions to access a {self.reason}")
 
@@ -126,14 +136,25 @@ class Selector:
     commands: tuple[bytes, ...] = (b"-@all",)  # the last matching rule wins
     keys: tuple[tuple[bytes, str], ...] = ()  # glob patterns, each with `R`, `W` or `RW`
     channels: tuple[bytes, ...] = ()
-    # See `User.with_legacy_sort_check`.
+    # See `User.for_log_entry`.
+    needs_all_keys_to_sort: bool = attrs.field(default=False, eq=False, repr=False)
     has_legacy_sort_check: bool = attrs.field(default=False, eq=False, repr=False)
     _allowed_cache: dict[str, bool] = attrs.field(factory=dict, init=False, eq=False, repr=False)
+    # The compiled key patterns by access flags, and the channel patterns under `_CHANNELS`.
+    _patterns_cache: dict[str, PatternSet] = attrs.field(
+        factory=dict, init=False, eq=False, repr=False
+    )
 
     @property
     def allows_all(self) -> bool:
         """True if the selector allows every command, key and channel."""
         return (self.commands, self.keys, self.channels) == _ALL_PERMISSIONS
+
+    @property
+    def needs_match_budget(self) -> bool:
+        """True if a key or channel pattern is neither a name nor a prefix."""
+        key_patterns = self._patterns_for("")  # every pattern allows an access without flags
+        return key_patterns.needs_budget or self._patterns_for(_CHANNELS).needs_budget
 
     def with_rule(self, rule: bytes) -> Selector:
         """Return a copy of this selector with one more rule applied.
@@ -155,26 +176,34 @@ class Selector:
                 return attrs.evolve(self, commands=_with_command(self.commands, rule.lower()))
         raise InvalidRule(_SYNTAX)
 
-    def check_command(self, command: Command, request: Request) -> Denial | None:
+    def check_command(
+        self, command: Command, request: Request, budget: MatchBudget | None
+    ) -> Denial | None:
         """Return the reason why this selector denies a request, or None if it allows it."""
         subcommand = command.subcommand_of(request)
         if "no_auth" not in command.flags and not self._allows_command(subcommand, request):
             return Denial("command", subcommand.name.encode())
-        if self.keys != _ALL_KEYS and not self._allows_all_keys_fast(command, request):
+        if self.keys != _ALL_KEYS and not self._allows_all_keys_fast(command, request, budget):
             for key, access in keys_with_access(command, request) or ():
-                if not self.allows_key(key, access):
+                if not self._patterns_for(access).matches(key, budget):
                     return Denial("key", key)
-            for option in _sort_pattern_options(
-                command, request, is_legacy=self.has_legacy_sort_check
-            ):
-                return Denial("option", option)
+            options = _sort_pattern_options(command, request, is_legacy=self.has_legacy_sort_check)
+            if options and (self.needs_all_keys_to_sort or not self._may_read_all_keys):
+                return Denial("option", options[0])
         if self.channels != _ALL_CHANNELS:
             for channel in _channels_of(command, request):
-                if not self.allows_channel(channel, is_pattern=command.name == "psubscribe"):
+                is_pattern = command.name == "psubscribe"
+                if not self.allows_channel(channel, budget, is_pattern=is_pattern):
                     return Denial("channel", channel)
         return None
 
-    def _allows_all_keys_fast(self, command: Command, request: Request) -> bool:
+    @property
+    def _may_read_all_keys(self) -> bool:
+        return "R" in dict(self.keys).get(b"*", "")
+
+    def _allows_all_keys_fast(
+        self, command: Command, request: Request, budget: MatchBudget | None
+    ) -> bool:
         """Return whether all of a request's keys match a read-write pattern.
 
         This cheap test avoids evaluating key specifications for most requests. False only means
@@ -182,27 +211,32 @@ class Selector:
         """
         if "movablekeys" in command.flags:
             return False
+        patterns = self._patterns_for(_READ_AND_WRITE_ACCESS)
         for key in command.keys_of(request):  # noqa: SIM110 - `all` with a generator is slower
-            if not self.allows_key(key, _READ_AND_WRITE_ACCESS):
+            if not patterns.matches(key, budget):
                 return False
         return True
 
-    def allows_key(self, key: bytes, access: str) -> bool:
-        """Return whether a key may be used with these access flags, such as `RW access update`."""
-        needed = _permissions_needed_for(access)
-        for pattern, permissions in self.keys:
-            if needed.issubset(permissions) and _matches_glob(pattern, key):
-                return True
-        return False
+    def _patterns_for(self, access: str) -> PatternSet:
+        """Return the patterns for access flags such as `RO access`, or for `_CHANNELS`."""
+        patterns = self._patterns_cache.get(access)
+        if patterns is None:
+            needed = _permissions_needed_for(access)
+            keys = [pattern for pattern, permissions in self.keys if needed.issubset(permissions)]
+            patterns = PatternSet(self.channels if access == _CHANNELS else keys)
+            self._patterns_cache[access] = patterns
+        return patterns
 
-    def allows_channel(self, channel: bytes, *, is_pattern: bool) -> bool:
+    def allows_channel(
+        self, channel: bytes, budget: MatchBudget | None, *, is_pattern: bool
+    ) -> bool:
         """Return whether a channel, or a channel pattern of PSUBSCRIBE, is allowed.
 
         As in Redis, a pattern is allowed only if a rule has the identical pattern, or `*`.
         """
         if is_pattern:
             return channel in self.channels or b"*" in self.channels
-        return any(_matches_glob(pattern, channel) for pattern in self.channels)
+        return self._patterns_for(_CHANNELS).matches(channel, budget)
 
     def format_rules(self) -> tuple[bytes, bytes, bytes]:
         """Return the command rules, the key rules and the channel rules, each as one string."""
@@ -250,6 +284,11 @@ class User:
         """True if a client can authenticate as this user without a password."""
         return self.is_enabled and self.needs_no_password
 
+    @property
+    def needs_match_budget(self) -> bool:
+        """True if the user has a pattern whose matching must be limited by a `MatchBudget`."""
+        return any(selector.needs_match_budget for selector in self.selectors)
+
     def accepts_password_hash(self, password_hash: bytes | None) -> bool:
         """Return whether a client may authenticate as this user with this password hash.
 
@@ -257,44 +296,55 @@ class User:
         """
         return self.is_enabled and (self.needs_no_password or password_hash in self.passwords)
 
-    def check_command(self, command: Command, request: Request) -> Denial | None:
+    def check_command(
+        self, command: Command, request: Request, budget: MatchBudget | None = None
+    ) -> Denial | None:
         """Return the reason why the user may not run a request, or None if a selector allows it.
 
         If all selectors deny it, the reason comes from the one whose checks got furthest. For
-        SESSION PERFORM, the inner command must be allowed too.
+        SESSION PERFORM, the inner command must be allowed too. Only a check whose result must not
+        change, because it is part of a log entry, or one that repeats an earlier check, may go
+        without a `budget`.
         """
         if command.name == "session" and (inner_request := session_inner_request(request)):
-            denial = self.check(inner_request)
+            denial = self.check(inner_request, budget)
             if denial is not None:
                 return denial
         denials: list[Denial] = []
         for selector in self.selectors:
-            denial = selector.check_command(command, request)
+            denial = selector.check_command(command, request, budget)
             if denial is None:
                 return None
             denials.append(denial)
+        if budget is not None and budget.is_exhausted:
+            return Denial("length", b"")
         return max(denials, key=lambda candidate: _DENIAL_PRIORITY.index(candidate.reason))
 
-    def check(self, request: Request) -> Denial | None:
+    def check(self, request: Request, budget: MatchBudget | None = None) -> Denial | None:
         """Look up a request's command and call `check_command`. Return None if it is invalid."""
         command = command_for(request)
-        return self.check_command(command, request) if isinstance(command, Command) else None
+        if not isinstance(command, Command):
+            return None
+        return self.check_command(command, request, budget)
 
-    def with_legacy_sort_check(self) -> User:
-        """Return a copy of this user that checks SORT requests as earlier releases did.
+    def for_log_entry(self, command_level: int) -> User:
+        """Return a copy of this user that checks SORT as earlier releases do when they apply it.
 
-        That check mistakes any argument `GET` or `BY` for an option, even a key of that name. It is
-        kept so that old log entries (below `EXACT_SORT_CHECK_LEVEL`) give the same results.
+        BY and GET then need permission to write all keys, too. Below `EXACT_SORT_CHECK_LEVEL`, any
+        argument `GET` or `BY` is also mistaken for an option, even a key of that name.
         """
+        is_legacy = command_level < EXACT_SORT_CHECK_LEVEL
         selectors = [
-            attrs.evolve(selector, has_legacy_sort_check=True) for selector in self.selectors
+            attrs.evolve(selector, needs_all_keys_to_sort=True, has_legacy_sort_check=is_legacy)
+            for selector in self.selectors
         ]
         return attrs.evolve(self, selectors=tuple(selectors))
 
     def may_subscribe(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return whether any selector allows a subscription to this channel or pattern."""
         return any(
-            selector.allows_channel(channel, is_pattern=is_pattern) for selector in self.selectors
+            selector.allows_channel(channel, None, is_pattern=is_pattern)
+            for selector in self.selectors
         )
 
     def with_rules(self, rules: Sequence[bytes]) -> User | ErrorReply:
@@ -755,15 +805,7 @@ def _channels_of(command: Command, request: Request) -> Request:
     return request[1:] if command.name in {"subscribe", "psubscribe", "ssubscribe"} else ()
 
 
-@lru_cache(maxsize=1024)
-def _compile_cached(pattern: bytes) -> Glob:
-    return compile_glob(pattern)
-
-
-def _matches_glob(pattern: bytes, key_or_channel: bytes) -> bool:
-    return pattern == b"*" or _compile_cached(pattern).matches(key_or_channel)
-
-
+_CHANNELS: Final = "channels"
 _READ_AND_WRITE_ACCESS: Final = "RW access update"
 _ALL_KEYS: Final = ((b"*", "RW"),)
 _ALL_CHANNELS: Final = (b"*",)

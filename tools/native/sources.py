@@ -40,6 +40,7 @@ _COMPILED: Final = (
     "wal/*.py",
     "kv/abstract_machine.py",
     "kv/acl.py",
+    "kv/acl_patterns.py",
     "kv/commands/key_specs.py",
     "kv/commands/options.py",
     "kv/commands/request_keys.py",

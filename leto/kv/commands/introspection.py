@@ -20,6 +20,7 @@ from leto.kv.commands.table import (
     help_or_error,
 )
 from leto.kv.generic.glob import filter_by_glob
+from leto.kv.requests.normalize import normalize
 from leto.resp import ErrorReply, MapReply, Reply, Request, SetReply, Simple
 
 command = CommandGroup("server", kind=Kind.CONNECTION)
@@ -106,7 +107,7 @@ def _command_getkeys(request: Request, *, with_flags: bool) -> Reply:
         return ErrorReply("ERR The command has no key arguments")
     if not command.accepts_arg_count(len(request)):
         return ErrorReply("ERR Invalid number of arguments specified for command")
-    keys = keys_with_flags(command, request)
+    keys = keys_with_flags(command, normalize(request))
     if not keys and command.group != "scripting":
         return ErrorReply("ERR Invalid arguments specified for command")
     return tuple((key, flags) if with_flags else key for key, flags in keys or ())

@@ -124,11 +124,41 @@ def read_options(request: Request, **parsers: NumberParser) -> Options:
         CommandError: An option is unknown, incomplete, invalid or in conflict with another.
     """
     command = get_validated_command(request[0]).subcommand_of(request)
-    options_start = abs(command.arity)
+    return _parse_options(command, request[_options_start(command, request) :], parsers)
+
+
+def find_misspelled_option(request: Request) -> int | None:
+    """Return the index of the first non-ASCII word that `read_options` takes for an option's name.
+
+    Return None if there is none. Only the request's name and arity must already be validated.
+    """
+    if all(map(bytes.isascii, request)):
+        return None
+    command = get_validated_command(request[0]).subcommand_of(request)
+    declared_options, index = _options_by_name(command), _options_start(command, request)
+    while index < len(request):
+        option = declared_options.get(_option_name(request[index]))
+        if option is None:
+            break
+        if not request[index].isascii():
+            return index
+        index += 1 + len(option.arguments)
+    return None
+
+
+def _options_start(command: Command, request: Request) -> int:
+    """Return the index after a request's required arguments."""
+    start = abs(command.arity)
     for spec in command.key_specs:
         if spec.has_numkeys:
-            options_start += int(request[spec.first]) - 1
-    return _parse_options(command, request[options_start:], parsers)
+            start += max(parse_integer(request[spec.first]) or 1, 1) - 1
+    return start
+
+
+def _option_name(arg: bytes) -> str:
+    # This turns a few other letters into ASCII, on which old log entries may depend. New requests
+    # have no such options: see `leto.kv.requests.normalize`.
+    return arg.decode("utf-8", "replace").upper()
 
 
 def read_multi_pop(request: Request, ends: tuple[bytes, bytes]) -> tuple[Request, bytes, int]:
@@ -150,7 +180,7 @@ def _parse_options(command: Command, args: Request, parsers: Mapping[str, Number
     options = Options()
     index = 0
     while index < len(args):
-        option_name = args[index].decode("utf-8", "replace").upper()
+        option_name = _option_name(args[index])
         option = declared_options.get(option_name)
         if option is None or not options.resolve_conflicts(
             option.conflicts, last_wins=option_name in _LAST_WINS_OPTIONS

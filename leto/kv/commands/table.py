@@ -16,7 +16,8 @@ has up to three fields, as in `write fast; insert; 1.0.0`:
 
 1. Redis's command flags. They determine how the command is served, its ACL categories, and whether
    it can block or add data. A name such as `@dangerous` adds an ACL category that cannot be
-   derived.
+   derived. Leto's flag `nodes_only` marks a subcommand that nodes send to each other. It is not
+   listed anywhere, and no ACL rule can name it.
 2. Redis's access flags for the keys, if they differ from the default.
 3. The version of Redis, or of Leto, that introduced the command.
 
@@ -128,6 +129,7 @@ class Command:
     # The declarations fill in the following fields. A command without any of the three functions is
     # implemented directly by the machine or the server.
     subcommands: dict[str, Command] = attrs.field(factory=dict)
+    node_subcommands: dict[str, Command] = attrs.field(factory=dict)  # those with `nodes_only`
     function: Function | None = None
     random_function: RandomFunction | None = None
     database_function: DatabaseFunction | None = None
@@ -155,6 +157,12 @@ class Command:
             return self
         name = f"{self.name}|{request[1].decode('utf-8', 'replace').lower()}"
         return self.subcommands.get(name, self)
+
+    def node_subcommand_of(self, request: Request) -> Command | None:
+        """Return the subcommand that a request names if only nodes may send it, or else None."""
+        if not self.node_subcommands or len(request) == 1:
+            return None
+        return self.node_subcommands.get(f"{self.name}|{request[1].lower().decode('latin-1')}")
 
     # Decorators that attach an implementation.
 
@@ -353,6 +361,9 @@ def _register(command: Command) -> None:
             _BY_SPELLING[spelling.encode()] = command
         return
     assert container is not None, f"declare {command.name.partition('|')[0]} before {command.name}"
+    if "nodes_only" in command.flags:
+        container.node_subcommands[command.name] = command
+        return
     if not container.subcommands:
         # COMMAND is also valid without a subcommand.
         container.arity = -1 if container.arity == -1 else -2
@@ -363,6 +374,7 @@ def _register(command: Command) -> None:
             arity=2,
             summary="Print this help",
             subcommands={},
+            node_subcommands={},
             flags=tuple(
                 [flag for flag in container.flags if flag not in _FLAGS_EXCLUDED_FROM_HELP]
             ),

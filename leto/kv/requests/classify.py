@@ -14,12 +14,24 @@ from leto.resp import ErrorReply, Request
 ARGUMENTS_MAX: Final = 100_000
 """The limit on the number of arguments for commands that cannot be split into steps."""
 
+SESSION_PREFIX_LENGTH: Final = 5
+"""The number of words before the command in `SESSION PERFORM session number waiting-from`."""
+
 _LENGTHS_WITH_KEY: Final = {b"REGISTER": 4, b"CLOSE": 5}
 
 
 def session_inner_request(request: Request) -> Request:
-    """Return the command inside SESSION PERFORM. It is empty for other subcommands."""
-    return request[len(("SESSION", "PERFORM", "session", "number", "waiting-from")) :]
+    """Return the command inside SESSION PERFORM. It is empty for other subcommands.
+
+    It is also empty if that command is unknown, or wraps yet another one, because no session
+    executes it. So a caller's recursion ends here, and a client's word is never taken for a prefix
+    or a control command of the log.
+    """
+    if len(request) <= SESSION_PREFIX_LENGTH:
+        return ()
+    command = find_command(request[SESSION_PREFIX_LENGTH])
+    is_executable = command is not None and command.group != "session"
+    return request[SESSION_PREFIX_LENGTH:] if is_executable else ()
 
 
 def session_routing_key(request: Request) -> bytes | None:

@@ -25,7 +25,11 @@ from leto.kv import errors
 from leto.kv.acl import DEFAULT_USER
 from leto.kv.commands.option_levels import OptionLevels
 from leto.kv.commands.table import CommandGroup, Kind, command_for, help_or_error
-from leto.kv.requests.classify import session_inner_request, session_routing_key
+from leto.kv.requests.classify import (
+    SESSION_PREFIX_LENGTH,
+    session_inner_request,
+    session_routing_key,
+)
 from leto.kv.requests.envelope import AS_USER, username_in_envelope
 from leto.levels import (
     EXACT_SESSION_REPLIES_LEVEL,
@@ -106,7 +110,7 @@ def session_reply(
                 owner=user if command_level >= SESSION_OWNERS_LEVEL else None,
                 is_fair=command_level >= FAIR_SESSIONS_LEVEL,
             )
-        case b"PERFORM", count if count >= 6:  # noqa: PLR2004 - the minimum length of SESSION PERFORM
+        case b"PERFORM", count if count > SESSION_PREFIX_LENGTH:
             reply = _perform(table, arguments, execute, user)
             return (
                 reply if command_level >= EXACT_SESSION_REPLIES_LEVEL else _round_to_doubles(reply)
@@ -123,6 +127,19 @@ def strip_routing_key(arguments: Request, command_level: int) -> Request:
     return arguments[:-2] if has_key and _OPTION_LEVELS.allows(b"FOR", command_level) else arguments
 
 
+def check_inner_command(arguments: Request) -> ErrorReply | None:
+    """Return the error if a SESSION request wraps an unknown command or another wrapper, or None.
+
+    Such a request must not be logged, because a node of release 0.8 or older can fail on it.
+    """
+    if len(arguments) <= SESSION_PREFIX_LENGTH or session_inner_request(arguments):
+        return None
+    is_perform = arguments[1].upper() == b"PERFORM"
+    error = parse_session_numbers(arguments) if is_perform else help_or_error(arguments)
+    assert isinstance(error, ErrorReply), "such a request is invalid"
+    return error
+
+
 def parse_session_numbers(arguments: Request) -> tuple[int, int, int] | ErrorReply:
     """Validate SESSION PERFORM, and return its session id, sequence number and waiting-from.
 
@@ -134,7 +151,7 @@ def parse_session_numbers(arguments: Request) -> tuple[int, int, int] | ErrorRep
         return errors.NOT_AN_INTEGER
     if not 1 <= waiting_from <= sequence_number:
         return errors.INVALID_SESSION_NUMBERS
-    inner_command = command_for(session_inner_request(arguments))
+    inner_command = command_for(arguments[SESSION_PREFIX_LENGTH:])
     if isinstance(inner_command, ErrorReply):
         return inner_command
     if inner_command.kind is not Kind.WRITE or inner_command.name in {"session", "forwarded"}:

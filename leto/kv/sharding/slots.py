@@ -137,8 +137,7 @@ def _slot_of_session(request: Request) -> int:
     """
     if request[1].upper() == b"PERFORM":
         inner_request = session_inner_request(request)
-        command = command_for(inner_request) if inner_request else None
-        is_valid = isinstance(command, Command) and command.name != "session"
+        is_valid = bool(inner_request) and isinstance(command_for(inner_request), Command)
         return slot_of_request(inner_request) if is_valid else NO_SLOT
     key = session_routing_key(request)
     return NO_SLOT if key is None else slot_of(key)

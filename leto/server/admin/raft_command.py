@@ -7,6 +7,7 @@ work.
 """
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, TypeAlias
 
 import attrs
@@ -125,6 +126,20 @@ command(
     " this command by itself",
     known_level=7,
 )
+
+# The subcommands between nodes. `leto.server.host.secret` explains the first two, and
+# `leto.server.sharding.manager` the others. No ACL rule names them, so any `known_level` will do.
+node_command = partial(command, known_level=1)
+node_command("RAFT PROVE nonce [proof]", "nodes_only no_auth; 0.2.0", "Prove the cluster secret")
+node_command("RAFT AS user", "nodes_only; 0.2.0", "Run the next commands as this user")
+node_command("RAFT GROUP shard-id", "nodes_only; 0.3.0", "Verify that this node serves the shard")
+node_command("RAFT TELL shard-id [rows]", "nodes_only; 0.3.0", "Exchange shard maps")
+node_command("RAFT EXPECT name slots address", "nodes_only; 0.3.0", "Say which node belongs here")
+node_command("RAFT RELAY action [arg ...]", "nodes_only; 0.3.0", "Relay the messages of a shard")
+node_command("RAFT PROXY slots-end", "nodes_only; 0.3.0", "Mark the connection as that of a proxy")
+node_command("RAFT SHARED action [arg ...]", "nodes_only; 0.3.0", "Synchronize the shared state")
+node_command("RAFT DEADLINE [time]", "nodes_only; 0.4.0", "Set the deadline of a proxy's writes")
+node_command("RAFT UNDO", "nodes_only; 0.4.0", "Put back the last blocking pop of a proxy")
 
 ReplyCallback: TypeAlias = Callable[[Reply], None]
 

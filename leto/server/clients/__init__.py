@@ -9,7 +9,8 @@ Reading order:
   `held_requests` lets their requests wait, and `outages` closes their connections.
 - `connection_commands` serves PING, HELLO, SELECT and similar commands. `client_command` serves
   CLIENT, using `client_info` and `client_filters`. `pubsub` handles subscriptions, and `auth`
-  handles authentication and permissions. `acl_recheck` checks pending requests after a change.
+  handles authentication and enforces `permissions`. `acl_recheck` checks pending requests after a
+  change.
 - `client_clock` is the clock behind TIME.
 - `statistics` and `command_stats` keep the counters for INFO.
 """

@@ -26,7 +26,9 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from leto.kv import AS_USER, CHANGE_USERS, Command, errors, runs_script, unwrap_envelope
-from leto.kv.acl import DEFAULT_USER, UNRESTRICTED_USER, User, Users, hash_password
+from leto.kv.acl import DEFAULT_USER, UNRESTRICTED_USER, Denial, User, Users, hash_password
+from leto.kv.acl_patterns import MatchBudget
+from leto.kv.generic.glob import COST_PER_WORK_UNIT
 from leto.kv.requests.classify import ARGUMENTS_MAX
 from leto.kv.requests.sessions import with_user
 from leto.resp import OK, ErrorReply, Reply, Request
@@ -39,6 +41,7 @@ from leto.server.clients.connection_state import (
     Guard,
     SubscriptionKind,
 )
+from leto.server.clients.permissions import Permissions
 from leto.server.log.errors import LOADING, LOADING_AWAITS_REPAIR, LOADING_DISK_FULL, USERS_CHANGED
 from leto.server.log.pending import PendingAdminReply, PendingBlocked, PendingReply, PendingWrite
 
@@ -105,6 +108,7 @@ class AccessControl:
         self._is_loopback_only = settings.listen_address.is_loopback
         self._turn = host.turn
         self._disk_space = host.disk_space
+        self._cluster_secret = host.cluster_secret
         self._repair_state = repair_state
         # None on an embedded node, where every client is the default user.
         self._user_source = users
@@ -167,6 +171,10 @@ class AccessControl:
         if self._is_secret_the_password:
             self._secret_hashes = tuple([hash_password(secret.encode()) for secret in secrets])
             self.users = self._load_users()
+
+    def permissions_of(self, name: bytes, *, is_node: bool = False) -> Permissions:
+        """Return what an existing user may do; with `is_node`, when another node acts as it."""
+        return Permissions(name, self.users[name], self._cluster_secret, is_node=is_node)
 
     def users_fingerprint(self) -> int:
         """Return a hash of the users by whose rules this node checks requests; 0 if it has none."""
@@ -264,8 +272,10 @@ class AccessControl:
             return _guard_unauthenticated
         if not identity.is_authenticated and self._is_blocked_by_protected_mode(connection):
             return _guard_protected_mode
-        user = self.users[identity.name]
-        return None if user.allows_all else partial(self._guard_with_acl, connection, user)
+        if self.users[identity.name].allows_all:
+            return None
+        permissions = self.permissions_of(identity.name, is_node=identity.is_node)
+        return partial(self._guard_with_acl, connection, permissions)
 
     def _guard_while_loading(
         self, command: Command | ErrorReply, request: Request
@@ -295,7 +305,7 @@ class AccessControl:
     def _guard_with_acl(
         self,
         connection: ClientConnection,
-        user: User,
+        permissions: Permissions,
         command: Command | ErrorReply,
         request: Request,
     ) -> CheckedRequest:
@@ -303,19 +313,19 @@ class AccessControl:
 
         A script's request is prefixed with the user's name, so that the state machine checks the
         script's commands too. While `_uses_boot_acl` is true, this node has just restarted and has
-        only provisional users. A denial with the reason "option" (a forbidden option of SORT) is
-        not recorded in ACL LOG. A node that acts as the user may still set its writes' deadline.
+        only provisional users. ACL LOG records only the reasons that Redis's has.
         """
-        if isinstance(command, ErrorReply) or (
-            connection.identity.is_node and _is_raft_subcommand(request, b"DEADLINE")
-        ):
+        if isinstance(command, ErrorReply):
             return command, request
         # Every argument may be a key, and this check cannot yield to other clients.
         if len(request) > ARGUMENTS_MAX:
             return errors.too_many_arguments(command.name, ARGUMENTS_MAX), request
-        denial = user.check_command(command, request)
+        if permissions.needs_match_budget:
+            denial = _check_within_budget(connection, permissions, command, request)
+        else:
+            denial = permissions.check(command, request, None)
         if denial is not None:
-            if denial.reason != "option" and connection.has_passed_barrier:
+            if denial.reason in _DENIAL_REASONS and connection.has_passed_barrier:
                 self.log_denial(connection, denial.reason, denial.name)
             return denial.error(connection.identity.name), request
         if runs_script(request) and command.subcommand_of(request).runs_in_machine:
@@ -408,7 +418,7 @@ class AccessControl:
 
         The entry describes no client, because the script may have come from another node.
         """
-        if reason != "option":  # as outside of scripts
+        if reason in _DENIAL_REASONS:  # as outside of scripts
             self._add_log_entry(reason, "lua", name, user, b"")
 
     def _add_log_entry(
@@ -448,6 +458,22 @@ def recheck_permissions(
     return [(command, with_user(connection.identity.name, request)) for command, request in checked]
 
 
+def _check_within_budget(
+    connection: ClientConnection, permissions: Permissions, command: Command, request: Request
+) -> Denial | None:
+    """Check a request of a user whose patterns may be slow, and charge the work to the client.
+
+    The commands of a transaction share one budget, because EXEC checks them all again at once.
+    """
+    budget, transaction = MatchBudget(), connection.transaction
+    if transaction is not None:
+        budget = transaction.match_budget = transaction.match_budget or budget
+        budget.begin_command()
+    denial = permissions.check(command, request, budget)
+    connection.charge_work(budget.spent // COST_PER_WORK_UNIT)
+    return denial
+
+
 def _guard_unauthenticated(command: Command | ErrorReply, request: Request) -> CheckedRequest:
     """Reject every command with NOAUTH, except those that need no authentication."""
     if isinstance(command, ErrorReply) or "no_auth" in command.flags:
@@ -467,11 +493,7 @@ def _guard_protected_mode(command: Command | ErrorReply, request: Request) -> Ch
 
 def _is_raft_prove(request: Request) -> bool:
     """Return whether the request is RAFT PROVE, with which another node authenticates."""
-    return _is_raft_subcommand(request, b"PROVE")
-
-
-def _is_raft_subcommand(request: Request, subcommand: bytes) -> bool:
-    return [arg.upper() for arg in request[:2]] == [b"RAFT", subcommand]
+    return [arg.upper() for arg in request[:2]] == [b"RAFT", b"PROVE"]
 
 
 def _is_node_itself(connection: ClientState) -> bool:

@@ -47,15 +47,6 @@ LinkHandshake: TypeAlias = "Generator[Hello | Proof, PeerMessage, Hello | str]"
 """A generator that yields messages and is sent the peer's. It returns a `Hello` or an error text.
 """
 
-_INTER_NODE_SUBCOMMANDS: Final = frozenset(
-    [b"PROVE", b"AS", b"GROUP", b"TELL", b"RELAY", b"PROXY", b"DEADLINE", b"SHARED", b"UNDO"]
-)
-
-
-def is_inter_node_command(request: Request) -> bool:
-    """Return whether a request is one of the unlisted RAFT subcommands that only nodes send."""
-    return request[0].upper() == b"RAFT" and request[1].upper() in _INTER_NODE_SUBCOMMANDS
-
 
 class ClusterSecret:
     """This node's secrets, and the protocols that prove and verify them."""

@@ -19,15 +19,18 @@ from leto.kv.acl import (
     hash_passwords_in_rules,
     use_former_names_in_rules,
 )
+from leto.kv.acl_patterns import MatchBudget
 from leto.kv.commands.categories import CATEGORIES, commands_in_category
 from leto.kv.commands.table import find_command
 from leto.kv.errors import PATTERN_TOO_LONG
 from leto.kv.generic.glob import PATTERN_BYTES_MAX
+from leto.kv.requests.normalize import normalize
 from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.resp import OK, Double, ErrorReply, MapReply, Reply, Request, parse_integer
 from leto.server.admin.status import ServerStatus
 from leto.server.clients.auth import AclLogEntry
 from leto.server.clients.connections import ClientConnection, CommandHandler
+from leto.server.compat.forwarded_commands import unwrap_forwarded
 from leto.server.host.randomness import SecureRandom
 from leto.server.host.timers import Timers
 from leto.server.keys.submission import Submitter
@@ -199,14 +202,20 @@ class AclCommands:
 
     def _dry_run(self, name: bytes, request: Request) -> Reply:
         """Serve ACL DRYRUN: return OK if the user may run the request, and otherwise the reason."""
-        user, command = self._access_control.users.get(name), find_command(request[0])
-        if user is None:
+        command = find_command(request[0])
+        if name not in self._access_control.users:
             return ErrorReply(f"ERR User '{_decode_arg(name)}' not found")
         if command is None:
             return ErrorReply(f"ERR Command '{_decode_arg(request[0])}' not found")
         if not command.accepts_arg_count(len(request)):
             return errors.wrong_arity(command.name)
-        denial = user.check_command(command, request)
+        if command.name == "forwarded":  # only the command in it needs permission
+            inner_command, request = unwrap_forwarded(request)
+            if isinstance(inner_command, ErrorReply):
+                return inner_command
+            command = inner_command
+        permissions = self._access_control.permissions_of(name)
+        denial = permissions.check(command, normalize(request), MatchBudget())
         if denial is None or denial.reason == "option":  # SORT itself rejects a forbidden option
             return OK
         return denial.describe(name).encode("utf-8", "surrogateescape")

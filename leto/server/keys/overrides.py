@@ -44,7 +44,7 @@ class Overrides:
         is_reset = [arg.upper() for arg in change] == [RESET]
         # As long as the shards share nothing, an ordinary change of this shard lasts.
         prefix = (CHANGE_SHARED_STATE, OVERRIDE) if self._shared_changes.is_state_shared else ()
-        rejection = None if is_reset else self._check(connection, change)
+        rejection = None if is_reset else self._check(change)
         if rejection is None and prefix:
             rejection = self._upgrade.check(
                 LOCAL_CHANGES_LEVEL, "raft override", force_forward=True
@@ -67,17 +67,14 @@ class Overrides:
         else:
             self._cluster_config.override(connection, change[2:], prefix)
 
-    def _check(self, connection: ClientConnection, change: Request) -> ErrorReply | None:
-        """Return an error unless `change` is a valid command that the client could also send."""
+    def _check(self, change: Request) -> ErrorReply | None:
+        """Return an error unless `change` can be an override. The ACL has already allowed it."""
         command = command_for(change) if change else _USAGE
         if not isinstance(command, Command):
             return command
         name = command.subcommand_of(change).name
         if name not in _OVERRIDABLE:
             return _USAGE
-        verdict = command if connection.guard is None else connection.guard(command, change)[0]
-        if isinstance(verdict, ErrorReply):
-            return verdict
         if name == "acl|setuser" and change[2:3] == (DEFAULT_USER,):
             return self._shared_changes.check_default_user(change[3:])
         return None

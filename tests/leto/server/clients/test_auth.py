@@ -44,7 +44,7 @@ def test_a_password_holds_at_every_node_and_after_a_restart(world):
 
 
 def test_a_password_is_told_to_nobody(world):
-    machine = world.founded()
+    machine = world.founded(peer_bind="127.0.0.1:15379")  # an open port is reported with "secret"
     client, monitor = world.client(machine), world.client(machine)
     monitor.execute("MONITOR")
     client.execute("CONFIG SET slowlog-log-slower-than 0")
@@ -186,7 +186,7 @@ def test_a_cluster_has_the_password_that_it_was_founded_with(world):
 
 
 def test_an_ignored_password_is_a_condition_only_if_the_node_has_started_with_it(world):
-    machine = world.machine(1, requirepass="old")
+    machine = world.machine(1, requirepass="old", secret="a secret")
     machine.start()
     world.run(1_000)
 
@@ -367,3 +367,105 @@ def test_the_log_names_the_client_that_has_deleted_all_keys(commands, told, worl
     (fields,) = machines[1].messages(f"{told} has deleted all keys")
     assert {"keys": 1, "user": "bob", "client": "127.0.0.1:40000"} == fields
     assert not any("deleted all" in log.event for log in machines[0].logs)
+
+
+@pytest.mark.parametrize("command", ["EVAL", "EVAL_RO"])
+def test_a_script_selects_only_the_databases_that_its_user_may(world, command):
+    machine = world.founded()
+    admin = world.client(machine)
+    admin.execute("ACL SETUSER bob on >secret ~* +@all -select +select|0")
+    script = "redis.call('select',ARGV[1]);return(redis.call('dbsize'))"
+
+    assert 0 == user(world, machine).execute(f"{command} {script} 0 0")
+    assert "ACL failure" in user(world, machine).execute(f"{command} {script} 0 1").message
+
+
+def test_any_script_may_ask_for_the_time(world):
+    machine = world.founded()
+    world.client(machine).execute("ACL SETUSER bob on >secret +eval")
+
+    assert 2 == user(world, machine).execute("EVAL return(#redis.call('time')) 0")
+
+
+@pytest.mark.parametrize("template", ["SORT_RO {} {} {}", "EVAL {call} 0 SORT_RO {} {} {}"])
+@pytest.mark.parametrize("keys,is_allowed", [("%R~*", True), ("~ids %W~*", False)])
+def test_the_patterns_of_sort_need_permission_to_read_all_keys(world, template, keys, is_allowed):
+    machine = world.founded()
+    admin = world.client(machine)
+    admin.send("RPUSH ids 1 2", "MSET w1 9 w2 3", f"ACL SETUSER bob on >secret {keys} +@read +eval")
+    world.run(10)
+    line = template.format("ids", "BY w*", "GET w*", call="return(redis.call(unpack(ARGV)))")
+
+    reply = user(world, machine).execute(line)
+
+    assert (b"3", b"9") == reply if is_allowed else "insufficient ACL" in reply.message
+
+
+@pytest.fixture
+def user_with_slow_patterns(world):
+    """Each of the ten patterns must examine all bytes of a key. Only the last matches one."""
+    machine = world.founded()
+    patterns = " ".join(f"~*{digit}?z* &*{digit}?z*" for digit in range(10))
+    world.client(machine).execute(f"ACL SETUSER bob on >secret +@all ~big:* ~id:??:* {patterns}")
+    return user(world, machine)
+
+
+@pytest.mark.parametrize(
+    "template", ["GET {}", "PUBLISH {} 1", "EVAL return(redis.call('get',ARGV[1])) 0 {}"]
+)
+def test_a_key_that_would_take_seconds_to_match_is_rejected(user_with_slow_patterns, template):
+    reply = user_with_slow_patterns.execute(template.format("x" * 2_000_000 + "9-z"))
+
+    assert "too long or too many to be matched" in reply.message
+    assert not isinstance(user_with_slow_patterns.execute(template.format("x9-z")), ErrorReply)
+
+
+def test_long_values_and_keys_that_are_quickly_matched_are_accepted(user_with_slow_patterns):
+    long = "x" * 2_000_000
+
+    for line in (f"SET 9-z {long}", f"SET big:{long} 1", f"SET id:12:{long} 1"):
+        assert OK == user_with_slow_patterns.execute(line)
+
+
+@pytest.mark.extended
+def test_a_transaction_or_a_script_cannot_multiply_the_work_of_matching(user_with_slow_patterns):
+    """The key matches at once, but is charged for its length: three fifths of the budget."""
+    client, key = user_with_slow_patterns, "0-z" + "x" * 1_150_000
+    twice = "redis.call('get',ARGV[1]);redis.call('get',ARGV[1])"
+
+    assert [None, None] == [client.execute(f"GET {key}") for _ in range(2)]
+    assert "too long" in client.execute(f"EVAL {twice} 0 {key}").message
+    assert [OK, Simple("QUEUED")] == [client.execute(line) for line in ("MULTI", f"GET {key}")]
+    assert "too long" in client.execute(f"GET {key}").message
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "CONFIG SET masterauth hunter2",
+        "RAFT OVERRIDE CONFIG SET requirepass hunter2",
+        "FORWARDED 1.1 AUTH hunter2",
+        "RAFT SHARED ADOPT hunter2",
+    ],
+)
+def test_the_slow_log_and_monitor_show_no_password(world, line):
+    machine = world.founded()
+    client, monitor = world.client(machine), world.client(machine)
+    monitor.execute("MONITOR")
+    client.execute("CONFIG SET slowlog-log-slower-than 0")
+
+    client.execute(line)
+
+    entries = repr([client.execute("SLOWLOG GET"), monitor.received()])
+    assert "(redacted)" in entries
+    assert "hunter2" not in entries
+
+
+def test_names_and_errors_send_no_escape_sequence_to_a_terminal(world):
+    client = world.client(world.founded())
+    client.execute("ACL SETUSER \x1b[2Jbob on >secret ~* &* +@all")
+    client.execute("AUTH \x1b[2Jbob secret")
+    client.execute("EVAL return{err=ARGV[1]..'\\32text'} 0 \x1b[2JOOPS")
+
+    assert b"user=\\x1b[2Jbob " in client.execute("CLIENT LIST")
+    assert b"errorstat_\\x1b[2JOOPS:" in client.execute("INFO errorstats")

@@ -22,12 +22,12 @@ from leto_sim.systems.layers.kv.restrictions import GUEST, Guest, ScriptAdmissio
 from leto_sim.world.result import PropertyViolated
 
 # The arguments are commands, each preceded by its database and its length. Integers that Lua can
-# represent are passed on as numbers.
+# represent are passed on as numbers. A deleted user is denied SELECT, and every command after it.
 _BODY: Final = b"""
 local replies, at = {}, 1
 while at <= #ARGV do
     local last = at + 1 + ARGV[at + 1]
-    if ARGV[at] ~= '' then redis.call('SELECT', ARGV[at]) end
+    if ARGV[at] ~= '' then redis.pcall('SELECT', ARGV[at]) end
     local command = {unpack(ARGV, at + 2, last)}
     for i, text in ipairs(command) do
         if text:find('^[1-9]%d*$') and tonumber(text) < 2^53 then command[i] = tonumber(text) end

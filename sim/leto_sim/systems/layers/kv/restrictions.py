@@ -15,6 +15,7 @@ from leto.kv import Kind, deny_growth
 from leto.kv.commands.categories import categories_of
 from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.requests.envelope import CHANGE_USERS
+from leto.kv.requests.normalize import normalize
 from leto.kv.storage.meter import NEEDS_TOO_MUCH_MEMORY, Headroom
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.log.errors import OUT_OF_MEMORY
@@ -53,6 +54,7 @@ class Guest:
             self._denied_categories.append(rng.choice(_CATEGORIES))
             # A server would not log the scripts of a user who may not run any.
             rules += (b"-@%b" % self._denied_categories[-1].encode(), b"+eval", b"+fcall")
+            rules.append(b"+select")  # with which the script goes to each command's database
         # As in Redis, no pattern may follow `~*`.
         if self._has_all_keys or not rng.randrange(3):
             self._permissions = {}
@@ -81,7 +83,7 @@ class Guest:
     def _allows(self, command: ClientCommand) -> bool:
         """Return whether the rules allow a command and all of its declared keys."""
         categories = categories_of(command.definition.subcommand_of(command.request))
-        keys = keys_with_access(command.definition, command.request) or ()
+        keys = keys_with_access(command.definition, normalize(command.request)) or ()
         return (
             self.exists
             and not any(category in categories for category in self._denied_categories)
