@@ -16,7 +16,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -29,7 +29,6 @@ from leto_sim.races.search import do_job_and_exit, prepare_for_forks
 _POLL_INTERVAL_S: Final = 0.02
 _MARGIN_S: Final = 15.0  # after which a child that has not ended by itself is killed
 _TIMED_OUT: Final = -signal.SIGALRM
-_prepare_for_forks: Final = cache(prepare_for_forks)
 
 ShowProgress = Callable[[str], None]
 
@@ -51,7 +50,7 @@ class Children:
     def __init__(self, config: pytest.Config, items: Iterable[pytest.Item]) -> None:
         self._config = config
         self._files = list(dict.fromkeys(str(item.path) for item in items))
-        self._may_fork = _can_fork()
+        self._may_fork = _try_preparing_forks()
         self._fresh: _FreshProcess | None = None
 
     def run(self, item: pytest.Function, job: Job, show: ShowProgress) -> Result:
@@ -81,17 +80,22 @@ class Children:
         return reason
 
 
-def _can_fork() -> bool:
+def _try_preparing_forks() -> bool:
+    """Return whether this process can fork safely, and if so, load the simulator for its forks."""
     try:
         thread_count = len(os.listdir("/proc/self/task"))  # noqa: PTH208 - it includes native ones
     except OSError:
         thread_count = len(sys._current_frames())  # noqa: SLF001 - documented
-    return thread_count == 1 and sys.platform != "darwin"
+    if thread_count > 1 or sys.platform == "darwin":
+        return False
+    with suppress(Exception):  # a test may have left this process in any state
+        prepare_for_forks()
+        return True
+    return False
 
 
 def _run_in_fork(item: pytest.Function, directory: JobDirectory, show: ShowProgress) -> int:
     """Do a job in a fork, end all processes that it has started, and return its exit code."""
-    _prepare_for_forks()
     with warnings.catch_warnings():  # the last thread of that preparation may be just ending
         warnings.simplefilter("ignore", DeprecationWarning)
         pid = os.fork()
@@ -241,7 +245,7 @@ class JobServer:
     def pytest_runtestloop(self, session: pytest.Session) -> NoReturn:
         try:
             items = {tuple(name_of(item)): item for item in (*self._items, *session.items)}
-            may_fork = _can_fork()
+            may_fork = _try_preparing_forks()
             for line in self._jobs:
                 directory = JobDirectory(Path(json.loads(line)))
                 item = items.get(tuple(directory.read_job().test))

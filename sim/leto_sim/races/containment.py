@@ -1,5 +1,6 @@
 """The limits of a child process: it always ends, and its Python sockets reach no real address."""
 
+import errno
 import os
 import signal
 import socket
@@ -10,6 +11,7 @@ from contextlib import suppress
 from typing import Final
 
 from leto_sim.hosts import dispatcher
+from leto_sim.hosts.errors import os_error
 from leto_sim.hosts.process import current_process
 
 # The limits of one run. They can only end a search without a verdict, so they may depend on time.
@@ -20,17 +22,26 @@ REAL_LIMIT_S = 120.0
 
 LIMIT_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF)
 _STANDARD_STREAMS: Final = (0, 1, 2)
-_NETWORK_EVENTS: Final = frozenset(
+_SENDING_EVENTS: Final = frozenset({"socket.connect", "socket.sendmsg", "socket.sendto"})
+_NETWORK_EVENTS: Final = _SENDING_EVENTS | {
     f"socket.{name}"
-    for name in (
-        *("bind", "connect", "sendmsg", "sendto"),
-        *("getaddrinfo", "gethostbyaddr", "gethostbyname", "getnameinfo"),
-    )
-)
+    for name in ("bind", "getaddrinfo", "gethostbyaddr", "gethostbyname", "getnameinfo")
+}
 
 
 class RealNetworkUsed(BaseException):
     """The error of a socket outside the simulation. A loop that retries does not catch it."""
+
+
+class _Network:
+    is_watched = is_in_job = False
+
+
+def refuse_connections() -> None:
+    """Make every real address seem to be down, as a fresh process must before it imports tests."""
+    if not _Network.is_watched:  # an audit hook cannot be removed
+        _Network.is_watched = True
+        sys.addaudithook(_reject_real_network)
 
 
 def contain() -> None:
@@ -43,7 +54,8 @@ def contain() -> None:
     for descriptor in _STANDARD_STREAMS:
         os.dup2(null, descriptor)
     _disconnect_sockets()
-    sys.addaudithook(_reject_real_network)
+    refuse_connections()
+    _Network.is_in_job = True
 
 
 def renew_time_limits(real_limit_s: float | None = None) -> None:
@@ -65,4 +77,7 @@ def _disconnect_sockets() -> None:
 
 def _reject_real_network(event: str, _arguments: object) -> None:
     if event in _NETWORK_EVENTS and current_process() is None:  # the simulator rejects its own
-        raise RealNetworkUsed(event)
+        if _Network.is_in_job:
+            raise RealNetworkUsed(event)
+        if event in _SENDING_EVENTS:
+            raise os_error(errno.ECONNREFUSED)

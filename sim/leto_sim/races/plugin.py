@@ -25,6 +25,14 @@ if TYPE_CHECKING:
     from types import FrameType
 
 
+def before_conftests() -> None:
+    """Keep a fresh process off the network, before it runs any of the user's code."""
+    if FRESH_PROCESS_VARIABLE in os.environ:
+        from leto_sim.races.containment import refuse_connections  # noqa: PLC0415 - lazy import
+
+        refuse_connections()
+
+
 def register(config: pytest.Config, notice_property: str) -> None:
     """Add the hooks of the option. Notices become properties of reports, with the given name."""
     plugin: object

@@ -137,7 +137,9 @@ def test_a_fresh_process_that_fails_leaves_the_verdict(tmp_path):
     assert "1 passed" in printed
 
 
-def test_no_socket_reaches_a_real_address_during_a_search(tmp_path):
+@pytest.mark.parametrize("conftest", ["", FOREIGN_THREAD], ids=["fork", "fresh"])
+def test_no_socket_reaches_a_real_address_during_a_search(tmp_path, conftest):
+    (tmp_path / "conftest.py").write_text(conftest)
     with socket.socket(type=socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         addition = f"""
@@ -145,6 +147,12 @@ def connect():
     client = socket.socket(type=socket.SOCK_DGRAM)
     client.connect({server.getsockname()})
     return client
+
+try:
+    with connect() as client:
+        client.send(b"import")
+except ConnectionError:
+    pass
 
 @pytest.fixture(scope="session")
 def wide_client():
@@ -166,9 +174,15 @@ def test_sends_through_a_global(clients=[]):
         )
         server.settimeout(0)
 
-        assert [b"fixture", b"test", b"global"] == [server.recv(100) for _ in range(3)]
+        assert [b"import", b"fixture", b"test", b"global"] == [server.recv(9) for _ in range(4)]
         with pytest.raises(BlockingIOError):
             server.recv(100)
+
+
+def test_a_misspelled_option_of_the_marker_is_an_error(pytester):
+    pytester.makepyfile("import pytest\n@pytest.mark.leto(seed=5)\ndef test_it(): ...")
+
+    pytester.runpytest("--leto-races").stderr.fnmatch_lines(["*unknown option seed;*"])
 
 
 def test_an_unknown_version_of_pytest_only_runs_the_tests(tmp_path):
