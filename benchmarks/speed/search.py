@@ -79,7 +79,7 @@ class Comparison:
         return [
             f"{one.tool} on the repair of {one.pair}: {one.repaired}"
             for one in own
-            if one.repaired not in {"passes", "notice"}
+            if one.repaired not in {"passes", "notice", NOT_APPLICABLE}
         ]
 
     def lines(self) -> Sequence[str]:
@@ -143,8 +143,10 @@ class Setup:
         """Return a tool's verdict on one program, and its processor time."""
         paths = [ROOT, self.frontrun]
         if bug := REAL_BUGS.get(name):
-            release = bug["before" if variant == "Faulty" else "fixed"]
-            paths[:0] = [install(one, self.releases) for one in (release, *bug.get("needs", ()))]
+            release = bug.get("before" if variant == "Faulty" else "fixed", "").split()
+            if not release:
+                return NOT_APPLICABLE, 0.0
+            paths[:0] = [install(one, self.releases) for one in (*release, *bug.get("needs", ()))]
         environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(str, paths))}
         environment.setdefault("PYTHONHASHSEED", "0")
         launcher = [sys.executable, self.frontrun / "bin" / "frontrun"] * (tool == "frontrun")
