@@ -267,6 +267,8 @@ class Settings:
         bootstrap_priority: From 1 to 4, or 0 for none. If all new nodes that list each other in
             `join` have one, a node with the highest bootstraps the cluster, with its state.
         initial_data: What a new node has imported, which it compares with the other new nodes.
+        has_visitors: If true, a learner with priority 0 is not expected to run. The replicated
+            database marks the nodes of its finished jobs in this way.
         wording: How messages spell the node's options.
 
     Raises:
@@ -301,6 +303,7 @@ class Settings:
     bootstrap_priority: int = 0
     initial_data: InitialData | None = None
     repairs: bool = False
+    has_visitors: bool = False
     wording: Wording = attrs.field(default=SERVER_WORDING, repr=False)
 
     def __attrs_post_init__(self) -> None:

@@ -8,6 +8,7 @@ from leto_adapters.cluster_client.leaders import (
     RetryLater,
     retry_until_done,
 )
+from leto_adapters.cluster_client.visitors import is_database
 from leto_adapters.commands import subcommand
 from leto_adapters.errors import Failed
 
@@ -29,9 +30,9 @@ def main(arguments: Sequence[str]) -> int:
                 leaders.obstacle
                 or f"the shard of {options.name} has no leader: leto recover shows what to do"
             ) from error
-        slots, is_database = leader.slots, "write_lock" in leader.info.fields
+        slots = leader.slots
         retry_until_done(lambda: _leave(leaders, options.name, leader.first_slot))
-        if is_database:
+        if is_database(leader.info):
             print(f"{options.name} is no longer a member. Remove it from peers= on all hosts")
         else:
             print(

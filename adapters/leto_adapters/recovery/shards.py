@@ -14,6 +14,7 @@ from leto.archive.histories import overlap
 from leto.raft.types import EntryId
 from leto.server.addresses import is_loopback_address
 from leto_adapters.recovery.observations import (
+    ABSENT_VISITOR,
     EVERY_SLOT,
     Node,
     NodeState,
@@ -22,7 +23,7 @@ from leto_adapters.recovery.observations import (
     Shard,
 )
 
-_SPLITTING_ROLE = "dividing"
+_IGNORED_ROLES = ("dividing", ABSENT_VISITOR)
 
 
 def find_shards(observations: Observations) -> tuple[list[Shard], list[str]]:
@@ -68,7 +69,7 @@ def _add_running_shard(
     position = next(
         (i for i, shard in enumerate(shards) if shard.shard_id == speaker.cluster_id), None
     )
-    members = tuple([node for node in speaker.members if node.role != _SPLITTING_ROLE])
+    members = tuple([node for node in speaker.members if node.role not in _IGNORED_ROLES])
     own_shard = Shard(shard_id=speaker.cluster_id, slots=speaker.slots, nodes=members)
     rival = next((shard for shard in shards if _collide(shard, own_shard)), None)
     if position is not None:
@@ -194,7 +195,7 @@ def _update_nodes(shard: Shard, observations: Observations) -> Shard:
     )
     if leader is None and known_up_to < shard.known_up_to:
         known_up_to, members = shard.known_up_to, shard.nodes
-    nodes = _merge_nodes(shard, [node for node in members if node.role != _SPLITTING_ROLE])
+    nodes = _merge_nodes(shard, [node for node in members if node.role not in _IGNORED_ROLES])
     for running in observations.running if leader is None else ():
         is_newer = running.last_id is None or running.last_id > known_up_to
         if running.state is NodeState.DAMAGED and running.cluster_id == shard.shard_id and is_newer:

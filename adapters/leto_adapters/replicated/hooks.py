@@ -3,6 +3,7 @@
 import hashlib
 from collections.abc import Callable
 from concurrent.futures import Future
+from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -16,11 +17,14 @@ class MachineHooks:
         joins_without_initial: Whether a node whose `initial` file is missing may join a cluster.
         server_status: Returns the status of the node's current server. It is set at the start.
         reload_files: Makes that server read its certificates and secrets again. It is set then too.
+        around_node: Gets the node before it has joined, and returns a context manager whose block
+            ends just before the node stops.
     """
 
     joins_without_initial = False
     server_status: Callable[[], ServerStatus] | None = None
     reload_files: Callable[[], None] | None = None
+    around_node: Callable[[Any], AbstractAsyncContextManager[object]] = nullcontext
 
     def prepare_to_write(self) -> Future[Any] | None:
         """Return None if `apply` and `commit` may be called now, or else what to wait for first.

@@ -1,13 +1,14 @@
 """The database's description of itself, which its server gets before it starts."""
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 from leto.resp import Request
 from leto.server.admin.condition import Condition
 from leto.server.admin.embedder import Embedder
 from leto.server.log import errors
-from leto_adapters.database.node import write_lock
+from leto_adapters.database.node import visitors, write_lock
 from leto_adapters.database.node.service import Service
 from leto_adapters.database.node.settings import NodeSettings
 
@@ -27,7 +28,10 @@ class ServiceProxy:
             status=self,
             check_interval_us=_CHECK_INTERVAL_US,
             may_grow=self._may_grow,
-            leader_handlers={write_lock.COMMAND: self._on_lock_request},
+            leader_handlers={
+                write_lock.COMMAND: self._on_lock_request,
+                visitors.COMMAND: partial(visitors.answer_is_peer, settings),
+            },
         )
 
     def info_fields(self, section: str) -> Iterator[tuple[str, str]]:

@@ -56,8 +56,12 @@ def _file_to_import(settings: NodeSettings) -> Path | None:
     """Return `initial`, if it exists and the node has no log yet."""
     if settings.initial is None or not Path(settings.initial).is_file():
         return None
-    has_log = any(segment_number(file.name) is not None for file in settings.directory.iterdir())
-    return None if has_log else Path(settings.initial)
+    return None if has_log(settings.directory) else Path(settings.initial)
+
+
+def has_log(directory: Path) -> bool:
+    """Return whether a node has run in this directory, and has not lost its log."""
+    return any(segment_number(file.name) is not None for file in directory.iterdir())
 
 
 def _load_code(settings: NodeSettings) -> None:

@@ -11,6 +11,7 @@ from leto_adapters.database.node.messages import describe_outage
 from leto_adapters.database.node.protocol import SOCKET_NAME
 from leto_adapters.database.node.service import Service
 from leto_adapters.database.node.settings import NodeSettings
+from leto_adapters.database.node.visitors import OwnVote
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.replicated.lifecycle import run_node
 from leto_adapters.replicated.socket_paths import socket_path
@@ -104,6 +105,9 @@ class NodeRunner:
             self._settings.record()
             proxy = ServiceProxy()
             plan = self._settings.plan(self._machine, proxy.describe(self._settings))
+            own_vote = OwnVote(self._settings, self._machine)
+            own_vote.record_if_new()
+            self._machine.around_node = own_vote.manage
             async with run_node(self._machine, None, plan) as node:
                 self._service = Service(node, self._machine, self._settings.directory)
                 proxy.service = self._service

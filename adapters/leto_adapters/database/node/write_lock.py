@@ -200,9 +200,14 @@ class LockQueue:
 
 def ask_leader(node: ReplicatedNode[Any], *request: bytes) -> asyncio.Future[Reply]:
     """Send an action with its owner and arguments to the leader; return a future for the reply."""
+    return send_to_leader(node, (COMMAND, *request))
+
+
+def send_to_leader(node: ReplicatedNode[Any], request: Request) -> asyncio.Future[Reply]:
+    """Send any request to the leader; return a future for the reply, which may never come."""
     reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
     node.program.send_to_leader(
-        (COMMAND, *request), lambda value: None if reply.done() else reply.set_result(value)
+        request, lambda value: None if reply.done() else reply.set_result(value)
     )
     node.next_turn()
     return reply

@@ -1,0 +1,216 @@
+"""Visitors: nodes that vote only while they run, such as that of a job on another machine.
+
+A job with the site's settings joins the cluster just as an added host does, and nothing tells
+whether it will return. So a *visitor* becomes a learner when it stops, and a voter again when it
+starts. A node is a visitor if it has joined at least three voters, has no `role`, and neither its
+own `peers` nor those of the leader list it.
+
+A learner of the database that has priority 0 is not expected to run. Every release can store that,
+so it needs no command level.
+
+Invariants:
+    1. A node's directory shows that it is a visitor before the node gives up its vote, and until it
+       has that back. Older releases leave the file alone.
+    2. A node gives up its vote only if it sees three other voters, or members about to be ones.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable
+from contextlib import asynccontextmanager, suppress
+from enum import StrEnum
+from pathlib import Path
+from typing import Any, Final
+
+from leto.raft.configuration import Member, MemberRole
+from leto.resp import ErrorReply, Reply, Request
+from leto.server.addresses import parse_address
+from leto.server.log.cluster_view import VISITOR_PRIORITY, is_marked_as_visitor
+from leto.server.program import NotDone
+from leto.server.world import LogLevel
+from leto.wire import NO_CLUSTER
+from leto_adapters import logs
+from leto_adapters.database.node.preparation import has_log
+from leto_adapters.database.node.settings import NodeSettings
+from leto_adapters.database.node.write_lock import ReplyCallback, send_to_leader
+from leto_adapters.replicated.hooks import MachineHooks
+from leto_adapters.replicated.node import ReplicatedNode
+from leto_adapters.stored_files.atomic import replace_file
+
+COMMAND: Final = b"ISPEER"
+"""The question whether the leader's `peers` list an address. Older leaders reply with an error."""
+
+_STATE_FILE: Final = "joined-as"
+_OTHER_VOTERS_MIN: Final = 3  # fewer could not lose a host
+_DEFAULT_PRIORITY: Final = 1
+_EXIT_TIMEOUT_S: Final = 1.5
+_REPLY_TIMEOUT_S: Final = 0.5
+_RETRY_S: Final = 0.1
+_POLL_S: Final = 0.02
+
+
+class State(StrEnum):
+    """How a node has joined. A host has no file, like every node of an older release."""
+
+    NEW = "new"  # it has never caught up with its cluster
+    VISITOR = "visitor"
+    HOST = "host"
+
+
+def read_state(directory: Path) -> State:
+    """Return the state of the node in a directory."""
+    try:
+        return State((directory / _STATE_FILE).read_text())
+    except (FileNotFoundError, ValueError):
+        return State.HOST
+
+
+def answer_is_peer(settings: NodeSettings, request: Request, on_reply: ReplyCallback) -> None:
+    """Serve `COMMAND` at the leader."""
+    on_reply(int(_is_listed(request[1].decode(errors="replace"), settings.peers)))
+
+
+def _is_listed(address: str, peers: Iterable[str]) -> bool:
+    return parse_address(address) in map(parse_address, peers)
+
+
+class OwnVote:
+    """The part of a node that finds out whether it is a visitor, and then manages its vote."""
+
+    _node: ReplicatedNode[Any]
+
+    def __init__(self, settings: NodeSettings, hooks: MachineHooks) -> None:
+        self._settings = settings
+        self._hooks = hooks
+        self._address = settings.advertise or settings.address or ""
+        is_listed = _is_listed(self._address, settings.peers)
+        self._may_visit = bool(settings.peers) and not is_listed and settings.role is None
+        self._state = read_state(settings.directory)
+
+    def record_if_new(self) -> None:
+        """Record that the node has yet to join its peers. Call this before it creates its log."""
+        has_peers = any(not _is_listed(peer, [self._address]) for peer in self._settings.peers)
+        if has_peers and not has_log(self._settings.directory):
+            self._record(State.NEW)
+
+    @asynccontextmanager
+    async def manage(self, node: ReplicatedNode[Any]) -> AsyncGenerator[None, None]:
+        """Get a visitor's vote during the block, and give it up at the end."""
+        self._node = node
+        tasks = [arrival := asyncio.create_task(self._arrive())]
+        try:
+            yield
+        finally:
+            try:
+                if self._must_delay_stop:
+                    tasks.append(departure := asyncio.create_task(self._depart(arrival)))
+                    await asyncio.wait([departure], timeout=_EXIT_TIMEOUT_S)
+                    if not departure.done():
+                        self._warn_if_still_expected()
+            finally:
+                for task in tasks:
+                    task.cancel()
+
+    # --- the start -----------------------------------------------------------------------
+
+    async def _arrive(self) -> None:
+        if self._state is State.HOST:
+            return
+        try:
+            member = await self._catch_up()
+            if self._state is State.NEW:
+                self._record(State.VISITOR if self._is_new_visitor(member) else State.HOST)
+            if self._state is State.VISITOR:
+                await self._restore_vote(member)
+                if not self._may_visit or await self._send(COMMAND, self._address.encode()) == 1:
+                    self._record(State.HOST)
+                else:
+                    logs.log(LogLevel.INFO, "this node is a visitor, and votes only while it runs")
+        except OSError as error:
+            logs.log(LogLevel.WARNING, "cannot record how this node has joined", reason=str(error))
+
+    async def _catch_up(self) -> Member:
+        """Wait until the node knows the current configuration, and return its own entry."""
+        while True:
+            if self._node.program.is_ready:
+                with suppress(NotDone):
+                    await self._node.query(lambda _: None)
+                    if (member := self._own_member) is not None:
+                        return member
+            await asyncio.sleep(_POLL_S)
+
+    def _is_new_visitor(self, member: Member) -> bool:
+        if member.role is MemberRole.LEARNER:  # it may have replaced a visitor that was away
+            return is_marked_as_visitor(member)
+        return self._may_visit and self._has_enough_other_voters
+
+    async def _restore_vote(self, member: Member) -> None:
+        priority = self._settings.priority
+        if member.priority == VISITOR_PRIORITY != priority:
+            await self._change(b"PRIORITY", b"%d" % (priority or _DEFAULT_PRIORITY))
+        if member.role is MemberRole.LEARNER and self._settings.role != "learner":
+            await self._change(b"ROLE", b"VOTER")
+
+    # --- the stop ------------------------------------------------------------------------
+
+    @property
+    def _must_delay_stop(self) -> bool:
+        if self._state is State.HOST or not self._node.is_running:
+            return False
+        if not self._may_visit:
+            return self._node.has_caught_up  # then it is about to record that
+        assert self._hooks.server_status is not None, "the node has started"
+        view = self._hooks.server_status().cluster_view
+        return view is not None and view.identity.cluster_id != NO_CLUSTER
+
+    async def _depart(self, arrival: asyncio.Task[None]) -> None:
+        await arrival  # so that its requests cannot overtake those below
+        if self._state is State.VISITOR and self._has_enough_other_voters:
+            await self._change(b"ROLE", b"LEARNER")
+            await self._change(b"PRIORITY", b"%d" % VISITOR_PRIORITY)
+
+    def _warn_if_still_expected(self) -> None:
+        member = self._own_member
+        if self._may_visit and not (member and is_marked_as_visitor(member)):
+            logs.log(
+                LogLevel.WARNING,
+                "this node may keep its vote while it is stopped",
+                remedy=f"if it will not return, run leto remove {self._node.name}",
+            )
+
+    # --- shared by both ------------------------------------------------------------------
+
+    @property
+    def _own_member(self) -> Member | None:
+        status = self._node.status
+        return status.committed_configuration.member(status.node_id)
+
+    @property
+    def _has_enough_other_voters(self) -> bool:
+        status = self._node.status
+        others = [each for each in status.configuration.members if each.node_id != status.node_id]
+        return sum(each.role is not MemberRole.LEARNER for each in others) >= _OTHER_VOTERS_MIN
+
+    def _record(self, state: State) -> None:
+        file = self._settings.directory / _STATE_FILE
+        if state is State.HOST:
+            file.unlink(missing_ok=True)
+        else:
+            replace_file(file, state.encode())
+        self._state = state
+
+    async def _change(self, subcommand: bytes, value: bytes) -> None:
+        """Repeat a subcommand of RAFT for this node until another node has committed it."""
+        while True:
+            if self._node.is_leader:
+                with suppress(NotDone):
+                    await self._node.transfer_leadership()
+            reply = await self._send(b"RAFT", subcommand, self._node.name.encode(), value)
+            if reply is not None and not isinstance(reply, ErrorReply):
+                return
+            await asyncio.sleep(_RETRY_S)
+
+    async def _send(self, *request: bytes) -> Reply:
+        """Return the leader's reply to a request, or None if that does not come soon."""
+        reply = send_to_leader(self._node, request)
+        await asyncio.wait([reply], timeout=_REPLY_TIMEOUT_S)
+        return reply.result() if reply.done() else None

@@ -1,0 +1,170 @@
+"""Jobs on other machines vote only while they run, and hosts keep their votes."""
+
+import shutil
+
+import pytest
+
+from leto.server.node_info import NodeInfo
+from leto_adapters.commands import recover, remove, send, status, upgrade
+from leto_adapters.database.node import visitors
+from tests.leto_adapters.database.conftest import values, wait_for
+from tests.support.database_processes import info_of
+
+pytestmark = [pytest.mark.extended, pytest.mark.usefixtures("in_threads")]
+
+JOB = 3
+VOTER, AWAY = ("voter", 1), ("learner", 0)
+
+
+@pytest.fixture
+def site(new_cluster, monkeypatch):
+    """Return three running hosts with the table `t`. The fourth address is not in their peers."""
+    monkeypatch.setenv("LETO_REQUIREPASS", "s3cret")
+    monkeypatch.setattr(visitors, "_EXIT_TIMEOUT_S", 60)  # for a slow machine
+    site = new_cluster(4)
+    site.settings["peers"] = site.addresses[:JOB]
+    site.start(0, 1, 2).connect(0).execute("create table t as select 7 v")
+    assert values(site.connect(1)) == values(site.connect(2))
+    return site
+
+
+def name_of(site, machine):
+    return site.addresses[machine].replace(":", "-")
+
+
+def wait_for_role(site, expected, machine=JOB):
+    def role_and_priority():
+        member = NodeInfo.parse(info_of(site.addresses[0])).member_named(name_of(site, machine))
+        return member and (member.role, member.priority)
+
+    wait_for(lambda: expected == role_and_priority())
+
+
+def visit(site, **settings):
+    site.start(JOB, **settings).connect(JOB).execute("update t set v = v + 1")
+    site.stop(JOB)
+
+
+def test_a_finished_job_has_no_vote_and_fails_neither_the_status_nor_an_upgrade(
+    site, capsys, monkeypatch
+):
+    visit(site)
+    wait_for_role(site, AWAY)
+    for host in range(3):  # so that none of them knows the job's release
+        site.stop(host)
+        values(site.start(host).connect(host))
+    monkeypatch.setattr("leto.server.admin.health.STALL_US", 500_000)
+
+    wait_for(lambda: status.main([site.addresses[0]]) == 0)
+    assert f"have no vote: {name_of(site, JOB)}" in capsys.readouterr().out
+    wait_for(lambda: not any("problem0" in info_of(each) for each in site.addresses[:JOB]))
+    assert 0 == upgrade.main(["-a", site.addresses[0]])
+    assert 0 == remove.main([name_of(site, JOB), "-a", site.addresses[0]])
+
+
+def test_a_recovery_waits_for_no_finished_job(site, capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    visit(site)
+    wait_for(lambda: recover.main(["-a", site.addresses[0]]) == 0)
+    site.stop()
+    capsys.readouterr()
+
+    recover.main(["-a", site.addresses[0], "--json", *map(str, site.directories[:JOB])])
+
+    plan = capsys.readouterr().out
+    assert name_of(site, 2) in plan
+    assert name_of(site, JOB) not in plan
+
+
+def test_a_visitor_votes_again_whenever_it_runs_even_with_an_empty_directory(site):
+    visit(site)
+    site.start(JOB)
+    wait_for_role(site, VOTER)
+    site.stop(JOB)
+    wait_for_role(site, AWAY)
+
+    site.close_connections()
+    shutil.rmtree(site.directories[JOB])
+    site.start(JOB)
+    wait_for_role(site, VOTER)
+    site.stop(JOB)
+    wait_for_role(site, AWAY)
+
+
+def test_a_visitor_that_leads_gives_up_its_vote(site):
+    site.start(JOB)
+    wait_for_role(site, VOTER)
+
+    def becomes_leader():
+        send.main(["-a", site.addresses[0], "RAFT", "TRANSFER", name_of(site, JOB)])
+        return info_of(site.addresses[JOB])["raft_role"] == "leader"
+
+    wait_for(becomes_leader)
+    site.stop(JOB)
+
+    wait_for_role(site, AWAY)
+
+
+def test_a_visitor_that_lists_itself_becomes_a_host(site):
+    visit(site)
+
+    site.start(JOB, peers=site.addresses)
+    wait_for_role(site, VOTER)
+    site.stop(JOB)
+
+    values(site.connect(0))
+    wait_for_role(site, VOTER)
+
+
+def test_a_visitor_keeps_its_vote_if_only_two_hosts_remain(site):
+    values(site.start(JOB).connect(JOB))
+    wait_for(lambda: visitors.read_state(site.directories[JOB]) is visitors.State.VISITOR)
+    assert 0 == remove.main([name_of(site, 2), "-a", site.addresses[0]])
+    values(site.connect(JOB))
+
+    site.stop(JOB)
+
+    wait_for_role(site, VOTER)
+
+
+def test_hosts_that_list_only_each_other_keep_their_votes(new_cluster, monkeypatch):
+    monkeypatch.setattr(visitors, "_EXIT_TIMEOUT_S", 60)
+    monkeypatch.setattr(visitors, "_REPLY_TIMEOUT_S", 30)
+    site = new_cluster(4)
+
+    def start(host):
+        site.start(host, peers=[each for each in site.addresses if each != site.addresses[host]])
+
+    for host in range(4):
+        start(host)
+    site.connect(0).execute("create table t (v)")
+    for host in range(4):
+        values(site.connect(host))
+    site.stop(3)
+    shutil.rmtree(site.directories[3])
+    start(3)
+    values(site.connect(3))
+    site.stop(3)
+
+    values(site.connect(0))
+    wait_for_role(site, VOTER, 3)
+
+
+def test_another_absent_learner_fails_the_status(site):
+    visit(site, role="learner")
+
+    assert 1 == status.main([site.addresses[0]])
+
+
+def test_a_visitor_without_a_majority_stops_and_the_status_names_the_remedy(
+    site, monkeypatch, caplog, capsys
+):
+    monkeypatch.setattr(visitors, "_EXIT_TIMEOUT_S", 0.1)
+    values(site.start(JOB).connect(JOB))
+
+    site.stop(1, 2, JOB)
+
+    remedy = f"run leto remove {name_of(site, JOB)}"
+    assert remedy in caplog.text
+    assert 1 == status.main([site.addresses[0]])
+    assert remedy in capsys.readouterr().out
