@@ -16,7 +16,6 @@ from leto_adapters.database.errors import Conflict, NotCommitted, OutcomeUnknown
 from leto_adapters.database.node.hosting import Host
 from leto_adapters.database.node.owners import describe_wrong_owner
 from leto_adapters.database.node.protocol import (
-    FRAME_HEADER,
     KNOWS_HINTS,
     RENEWALS_PER_IDLE_LIMIT,
     SOCKET_NAME,
@@ -25,6 +24,7 @@ from leto_adapters.database.node.protocol import (
     ReplyType,
     RequestType,
     encode_frame,
+    receive_reply,
 )
 from leto_adapters.database.storage.commits import CommitPart, Verdict
 from leto_adapters.replicated.socket_paths import socket_path
@@ -167,7 +167,7 @@ class Link:
             self._socket.settimeout(remaining_s + lock_timeout_s + _GRACE_S)
             payload = TIMEOUTS.pack(remaining_s, lock_timeout_s) + body
             self._socket.sendall(encode_frame(request_type, payload), _NO_SIGNAL)
-            return _receive_reply(self._socket)
+            return receive_reply(self._socket)
         except OSError as error:
             self.close()
             return ReplyType.UNKNOWN, f"this host's node has not answered ({error})".encode()
@@ -200,17 +200,6 @@ class Link:
         connection, self._socket, self._node_knows_hints = self._socket, None, False
         if connection is not None:
             connection.close()
-
-
-def _receive_reply(connection: socket.socket) -> tuple[ReplyType, bytes]:
-    received = b""
-    while chunk := connection.recv(1 << 16):
-        received += chunk
-        if len(received) >= FRAME_HEADER.size:
-            size, type_byte = FRAME_HEADER.unpack_from(received)
-            if len(received) == FRAME_HEADER.size + size:
-                return ReplyType(type_byte), received[FRAME_HEADER.size :]
-    raise ConnectionResetError("its process has ended")
 
 
 def _error_for(reply_type: ReplyType, reason: str, *, may_have_committed: bool) -> Exception:

@@ -9,6 +9,7 @@ Release 0.4 closes the socket at a hint, so a connection sends none until a repl
 node `KNOWS_HINTS`.
 """
 
+import socket
 from enum import Enum
 from struct import Struct
 from typing import Final, NamedTuple
@@ -96,3 +97,15 @@ class NodeState(NamedTuple):
 def encode_frame(frame_type: RequestType | ReplyType, payload: bytes) -> bytes:
     """Return a frame with its header."""
     return FRAME_HEADER.pack(len(payload), frame_type.value) + payload
+
+
+def receive_reply(connection: socket.socket) -> tuple[ReplyType, bytes]:
+    """Wait for a reply, and return its type and its payload, or raise `OSError`."""
+    received = b""
+    while chunk := connection.recv(1 << 16):
+        received += chunk
+        if len(received) >= FRAME_HEADER.size:
+            size, type_byte = FRAME_HEADER.unpack_from(received)
+            if len(received) == FRAME_HEADER.size + size:
+                return ReplyType(type_byte), received[FRAME_HEADER.size :]
+    raise ConnectionResetError("its process has ended")
