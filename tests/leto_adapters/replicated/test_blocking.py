@@ -14,10 +14,12 @@ from leto_adapters.replicated import (
     Machine,
     NodeStopped,
     Queue,
+    Refused,
     ReplicatedDict,
     command,
     replicate_blocking,
 )
+from leto_adapters.replicated import machine as machine_module
 from tests.support.real_nodes import free_ports
 
 pytestmark = pytest.mark.extended
@@ -159,3 +161,16 @@ def test_closing_twice_does_nothing(tmp_path):
 
     with pytest.raises(NodeStopped, match="it was closed"):
         site.visit()
+
+
+def test_a_child_that_was_forked_during_a_command_gets_an_error_from_its_reads(monkeypatch):
+    with ThreadPoolExecutor(1) as node_thread:
+        guard = node_thread.submit(machine_module._CommandLock).result()
+        monkeypatch.setattr(guard, "_process_id", 0)  # as in a child
+        monkeypatch.setattr(machine_module, "_INHERITED_LOCK_TIMEOUT_S", 0)
+        assert guard.is_other_thread()
+
+        node_thread.submit(guard.acquire).result()
+
+        with pytest.raises(Refused, match="forked in the middle of a command"):
+            guard.is_other_thread()
