@@ -18,7 +18,12 @@ from leto.levels import EXACT_EFFECTS_LEVEL, UNWRAPPED_TYPES_LEVEL
 from leto.replicated.codec import Type, origin_of
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.tagged import is_union
-from leto.replicated.type_hints import read_annotations, substitute_type_variables, unwrap
+from leto.replicated.type_hints import (
+    read_annotations,
+    substitute_type_variables,
+    unwrap,
+    walk_type,
+)
 from leto.replicated.values import check_immutable, parts_of
 
 ATOMIC_TYPES: Final = frozenset[type]((str, bytes, int, float, type(None)))
@@ -65,6 +70,18 @@ def may_have_mutable_part(annotation: Type, level: int, enclosing: tuple[Type, .
         may_have_mutable_part(inner_type, level, (*enclosing, annotation))
         for inner_type in inner_types
     )
+
+
+def records_in(annotation: Type) -> list[type]:
+    """Return the classes whose new subclasses can give a type a mutable part."""
+    pending, records = [annotation], list[type]()
+    for current in pending:  # grows meanwhile
+        for part, _ in walk_type(current):
+            cls = origin_of(part)
+            if isinstance(cls, type) and cls not in records and _is_record(cls):
+                records.append(cls)
+                pending += type.__subclasses__(cls)
+    return records
 
 
 @cache
