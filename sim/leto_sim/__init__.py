@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from leto_sim.api.log_stores.store import LogStore, LogStoreBroken
     from leto_sim.api.log_stores.suite import LogStoreSuite
-    from leto_sim.api.machine_check.check import MachineBroken, MachineReport, check_machine
+    from leto_sim.api.machine_check.check import MachineReport, check_machine
+    from leto_sim.api.machine_check.regression import replay_commands
+    from leto_sim.api.machine_check.report import MachineBroken
     from leto_sim.api.machine_check.trial import Finding
     from leto_sim.api.simulated_cluster import Attempt, DidNotHappen, Pending, SimulatedCluster
     from leto_sim.api.simulation import SimulatedResult, simulate
@@ -36,7 +38,9 @@ _MODULES = {
     "workloads.classes": "encoded_calls",
     "workloads.profile": "ClientProfile Habits",
     "runs.invariants": "CustomFault Invariant ScheduledFault Strike",
-    "api.machine_check.check": "MachineBroken MachineReport check_machine",
+    "api.machine_check.check": "MachineReport check_machine",
+    "api.machine_check.regression": "replay_commands",
+    "api.machine_check.report": "MachineBroken",
     "api.machine_check.trial": "Finding",
     "systems.cores.scenario": "Scenario draw_scenario",
     "world.result": "PropertyViolated RunResult SimulationFailed Violation",
@@ -91,6 +95,7 @@ __all__ = [
     "draw_scenario",
     "encoded_calls",
     "render",
+    "replay_commands",
     "simulate",
     "walk_machine",
 ]

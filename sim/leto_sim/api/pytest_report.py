@@ -1,4 +1,4 @@
-"""The report of a failed test: its shrunk run on screen, and files with the details.
+"""The report of a failed test: its commands or its shrunk run, and files with the details.
 
 The scenario is saved, and its path printed, before shrinking starts. So the failure is not lost if
 Ctrl-C, a timeout or a kill interrupts the shrinking.
@@ -12,6 +12,8 @@ from pathlib import Path
 
 import attrs
 
+from leto_sim.api.machine_check.reduction import DISAGREEMENTS, reduce_to_commands
+from leto_sim.api.machine_check.report import describe_reduced
 from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.api.simulation import SimulatedResult
 from leto_sim.levels import level_of
@@ -54,9 +56,10 @@ class FailureReport:
     def _describe_scenario(self, error: SimulationFailed, result: SimulatedResult) -> str:
         """Save and shrink a failed scenario, write its page, and return the report's text.
 
-        The scenario file is written first, and replaced with the shrunk one. `result.parts` is the
-        system under test. The `leto-sim` commands are left out if another process could not import
-        that system. The message of `error` is updated to describe the shrunk run.
+        The scenario file is written first. If a few commands explain the failure, the report shows
+        those. Otherwise the file is replaced with the shrunk scenario, and the message of `error`
+        is updated to describe its run. The `leto-sim` commands are left out if another process
+        could not import `result.parts`, the system under test.
         """
         to_saved = partial(make_saved_scenario, rerun_command=self.rerun_command)
         property_name = error.violation.property_name
@@ -68,39 +71,57 @@ class FailureReport:
         )
         limit_text = f"with at most {self.attempts_max} attempts (Ctrl-C stops early)"
         self.print_now(f"{self.notice}\nShrinking the scenario {limit_text}.")
-        result = _find_earliest_violation(result)
+        budget = Budget(self.attempts_max, self.shrink_s)
+        reduced = reduce_to_commands(result, result.parts.machine, budget)
+        explanation = remark = ""
+        if reduced is None:
+            result, remark = _choose_run(result)
         assert result.violation is not None, "only failed runs are reported"
         level = level_of(result.scenario).with_system(result.parts)
-        budget = Budget(self.attempts_max, self.shrink_s)
-        shrunk = shrink(ScenarioTest(level), outcome_of(result.scenario, result), budget)
+        failed = outcome_of(result.scenario, result)
+        if reduced is None:
+            shrunk = shrink(ScenarioTest(level), failed, budget)
+        else:  # the commands explain the failure, so the scenario stays as it is
+            explanation = f"{describe_reduced(result.violation, reduced)}\n"
+            shrunk = reduced.with_smallest(failed)
         self.ended_by = shrunk.ended_by
         property_name = result.violation.property_name
         saved = to_saved(shrunk.smallest.case, result.parts, violates=property_name)
         scenario_text = write_scenario(saved)
         write_artifact(scenario_path, mark_replaceable(scenario_text))
         replay_command = f"leto-sim replay {file}"
-        shrink_command = "" if shrunk.is_done else f"leto-sim shrink {file} --output {file}"
+        is_smallest = shrunk.is_done and reduced is None
+        shrink_command = "" if is_smallest else f"leto-sim shrink {file} --output {file}"
         try:
             saved.find_level()
         except SystemNotFound:
             replay_command = shrink_command = ""
         commands = {"replay": replay_command, "shrink": shrink_command, "scenario": file}
-        report = write_report(ScenarioTest(level, commands), shrunk, self.path)
+        report = write_report(ScenarioTest(level, commands, explanation), shrunk, self.path)
         violation = report.shown.run.result.violation
         assert violation is not None, "shrinking keeps the failure"
-        error.set_message(violation, f"event {violation.event} of the run below")
+        if reduced is None:
+            error.set_message(violation, f"event {violation.event} of the run below")
+        text = remark + report.text
         # Append the whole scenario if its file will not be available, as in CI.
         is_file_available = Path(file).is_file() and "CI" not in os.environ
-        return report.text if is_file_available else f"{report.text}\n\n{scenario_text}"
+        return text if is_file_available else f"{text}\n\n{scenario_text}"
 
 
-def _find_earliest_violation(result: SimulatedResult) -> SimulatedResult:
-    """Rerun with contents compared after each command, which may reveal an earlier violation.
+def _choose_run(result: SimulatedResult) -> tuple[SimulatedResult, str]:
+    """Return the run to shrink, and a line that names the other violation if there are two.
 
-    Return the rerun's result if it fails, or else `result`. `result.parts` is the system under
-    test: the state machine, its workload and its invariants.
+    A rerun compares the contents after each command, which may reveal an earlier violation. It
+    replaces `result` only if it violates the same property, or if the nodes disagree in both.
     """
     system = attrs.evolve(result.parts, compares_every_content=True)
     rerun = level_of(result.scenario).with_system(system).create_run(result.scenario).run()
-    has_violation = rerun.violation is not None
-    return SimulatedResult.of(rerun, result.scenario, system) if has_violation else result
+    earlier, later = rerun.violation, result.violation
+    if earlier is None or later is None:
+        return result, ""
+    earliest = SimulatedResult.of(rerun, result.scenario, system)
+    if earlier.property_name == later.property_name:
+        return earliest, ""
+    if {earlier.property_name, later.property_name} <= DISAGREEMENTS:
+        return earliest, f"The test's run went on to violate: {later.title}\n"
+    return result, f"The test's run had already violated: {earlier.title}\n"

@@ -14,6 +14,7 @@ import attrs
 from leto.raft.types import Micros
 from leto.replicated import CommandTable
 from leto.resp import Reply
+from leto_sim.api.hypothesis_settings import adapt_calling_test
 from leto_sim.levels import LEVELS, UnknownLevel, level_named, level_of
 from leto_sim.nemesis.cluster_view import ClusterView, NodeDown, NodeView
 from leto_sim.reports.view.document import build_document, render_page
@@ -167,6 +168,7 @@ class SimulatedCluster(ClusterView):
         recorded: bool = False,
     ) -> None:
         """Create the cluster, and advance time until its initial membership is established."""
+        adapt_calling_test()
         level = level if scenario is None else level_of(scenario).name
         if level not in LEVELS:  # a walk takes its own steps
             raise UnknownLevel(level, LEVELS)
@@ -394,6 +396,11 @@ class SimulatedCluster(ClusterView):
             return Attempt(table.decode_result(name, proposal.result()))
 
         return CommandProxy(table, call)
+
+    @property
+    def calls(self) -> Any:  # noqa: ANN401 - it has the methods of any class
+        """The `encoded_calls` of a class with `@command`, as in `submit(cluster.calls.add(1))`."""
+        return CommandProxy(self._command_table, lambda _name, body: body)
 
     @cached_property
     def _command_table(self) -> CommandTable:

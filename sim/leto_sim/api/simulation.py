@@ -6,6 +6,7 @@ from typing import Final
 
 import attrs
 
+from leto_sim.api.hypothesis_settings import adapt_calling_test
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.levels import level_named, level_of, run_scenario
 from leto_sim.runs.invariants import Invariant, ScheduledFault
@@ -33,6 +34,12 @@ class SimulatedResult(RunResult):
 
     scenario: AnyScenario = attrs.field(repr=False)
     parts: SystemUnderTest = attrs.field(eq=False, repr=False)
+
+    @property
+    def violates_invariant(self) -> bool:
+        """True if the violated property is one of your own invariants."""
+        names = [invariant.name for invariant in self.parts.invariants]
+        return self.violation is not None and self.violation.property_name in names
 
     @classmethod
     def of(
@@ -84,6 +91,7 @@ def simulate(
             level cannot run your machine, or check your invariants.
         UnknownLevel: There is no level of that name.
     """
+    adapt_calling_test()
     if machine is not None and workload is None:
         workload = generate_workload(machine, seed if scenario is None else scenario.seed)
     uses_defaults = machine is None and workload is None

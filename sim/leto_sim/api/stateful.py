@@ -5,7 +5,7 @@ For an example, see `docs/how-to/test-your-own-state-machine.md`.
 
 import sys
 from functools import cache
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from leto_sim.dependencies import missing_dependency_error
 
@@ -19,11 +19,12 @@ except ModuleNotFoundError as error:
     raise missing_dependency_error(error) from error
 
 from leto.raft.actions import RoleName
-from leto_sim.api.machine_check.check import COMMANDS_MAX, MachineBroken
+from leto_sim.api.machine_check.check import COMMANDS_MAX
 from leto_sim.api.machine_check.classes import as_bytes_factory, as_class_factory, call_strategy
+from leto_sim.api.machine_check.report import broken_in_trial, notation_of
 from leto_sim.api.machine_check.trial import WELL_BEHAVED, MachineTrial, RuleBroken
 from leto_sim.api.simulated_cluster import Pending, SimulatedCluster
-from leto_sim.workloads import Query, Registers, encode_write
+from leto_sim.workloads import Query, Registers, check_commands, encode_write
 from leto_sim.workloads.classes import AnyFactory
 from leto_sim.world.time import MS
 
@@ -35,6 +36,27 @@ _SEEDS = st.integers(0, 2**32 - 1)
 _nodes = st.integers(0, 6)
 _call_counts = st.integers(1, 8)
 _times_in_a_call = st.integers(0, 2 * MS)  # a healthy cluster needs a little longer to answer
+
+
+class _Command(bytes):
+    """A drawn command, which Hypothesis prints as the call that it encodes, if it encodes one."""
+
+    machine: AnyFactory
+
+    def _repr_pretty_(self, printer: Any, _is_cycle: bool) -> None:  # noqa: ANN401, FBT001 - Hypothesis's protocol
+        call = notation_of(self.machine).call(self)
+        printer.text(repr(bytes(self)) if call is None else f"state.cluster.calls.{call}")
+
+
+@st.composite
+def _commands(draw: st.DrawFn) -> bytes:
+    """Draw a command for the `ClusterStateMachine` that is running."""
+    state: ClusterStateMachine = draw(st.runner())
+    drawn = draw(state._command_strategy)  # noqa: SLF001 - part of that class
+    check_commands([drawn])
+    command = _Command(drawn)
+    command.machine = type(state).machine or Registers
+    return command
 
 
 class ClusterStateMachine(RuleBasedStateMachine):
@@ -51,7 +73,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
         level: The simulation level, `"node"` or `"server"` (class attribute).
         nodes: The initial number of nodes (class attribute).
         seed: The seed of the cluster. Unless the class sets it, Hypothesis draws one for each
-            example, and prints it with a failure.
+            example, and prints it among the steps of a failure.
         cluster: The `SimulatedCluster` under test.
         pending: The commands that `submit` has sent.
         acknowledged: The commands that `propose` has seen applied.
@@ -71,8 +93,9 @@ class ClusterStateMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         cls = type(self)
+        self._unprinted_seed = 0  # pasted steps get this one by default
         if self.seed is None:
-            self.seed = _draw_seed()
+            self.seed = self._unprinted_seed = _draw_seed()
         self.cluster = SimulatedCluster(
             cls.machine, level=cls.level, nodes=cls.nodes, seed=self.seed
         )
@@ -81,42 +104,57 @@ class ClusterStateMachine(RuleBasedStateMachine):
         self.acknowledged: list[bytes] = []
         self._earlier_error = sys.exception()  # one that the caller is handling; see `teardown`
 
+    def use_seed(self, seed: int) -> None:
+        """Start again with a new cluster that has this seed. Printed steps begin with this call."""
+        self.seed = seed
+        type(self).__init__(self)  # a subclass may use the cluster there
+
+    def check_invariants(self, *arguments: Any, **keywords: Any) -> None:  # noqa: ANN401 - Hypothesis's own
+        """Print the seed as the first step. Hypothesis calls this before it runs any rule."""
+        if self._unprinted_seed:
+            note(f"state.use_seed({self._unprinted_seed})")
+            self._unprinted_seed = 0
+        super().check_invariants(*arguments, **keywords)
+
     @precondition(lambda self: self.commands is not None)
-    @rule(data=st.data())
-    def propose(self, data: DataObject) -> None:
+    @rule(data=_commands())
+    def propose(self, data: bytes | DataObject) -> None:
         """Propose a command to the leader, and record it as acknowledged if it is applied in time.
 
-        `data` is Hypothesis's source of drawn values.
+        `data` is the command, or an object of `st.data()` from which it is drawn.
         """
-        command = self._draw_command(data)
+        command = self._to_command(data)
         if self.cluster.attempt(
             self.cluster.propose, command, within_us=_WAIT_MAX_MS * MS
         ).is_answered:
             self.acknowledged.append(command)
 
     @precondition(lambda self: self.commands is not None)
-    @rule(data=st.data(), node=_nodes)
-    def submit(self, data: DataObject, node: int) -> None:
+    @rule(data=_commands(), node=_nodes)
+    def submit(self, data: bytes | DataObject, node: int) -> None:
         """Propose a command to the node with the number `node`, without waiting for the outcome.
 
-        `data` is Hypothesis's source of drawn values. `is_answered` means here that the node was
-        running, and so has received the command.
+        `data` is as for `propose`. `is_answered` means here that the node was running, and so has
+        received the command.
         """
-        sent = self.cluster.attempt(self.cluster.submit, self._draw_command(data), self.name(node))
+        sent = self.cluster.attempt(self.cluster.submit, self._to_command(data), self.name(node))
         if sent.is_answered:
             self.pending.append(sent.result())
 
-    def _draw_command(self, data: DataObject) -> bytes:
-        """Draw a command from `commands`, or by default one that suits the machine.
+    def _to_command(self, data: bytes | DataObject) -> bytes:
+        return bytes(data) if isinstance(data, bytes) else data.draw(self._command_strategy)
+
+    @property
+    def _command_strategy(self) -> SearchStrategy[bytes]:
+        """The strategy `commands`, or by default one that suits the machine.
 
         `_REGISTER_WRITES` is the inherited value of `commands`, so it means that the subclass has
         not set any.
         """
         commands = self.commands
         assert commands is not None, "rules that send commands run only if `commands` is set"
-        if commands is _REGISTER_WRITES:
-            commands = _default_commands(self._machine_factory)
-        return data.draw(commands)
+        is_default = commands is _REGISTER_WRITES
+        return _default_commands(self._machine_factory) if is_default else commands
 
     @rule(node=_nodes)
     def query(self, node: int) -> None:
@@ -246,8 +284,7 @@ class ClusterStateMachine(RuleBasedStateMachine):
         except RuleBroken as broken:
             # The machine may raise here because the user's rules would never repeat a command.
             if broken.finding.rule != WELL_BEHAVED:
-                message = broken.finding.render(getattr(factory, "__name__", repr(factory)))
-                raise MachineBroken(message, finding=broken.finding) from None
+                raise broken_in_trial(factory, broken.finding, watches_calls=False) from None
 
     def name(self, node: int) -> str:
         """Return the name of the node with this number, modulo the number of nodes."""

@@ -5,6 +5,7 @@ from typing import Final
 
 import attrs
 
+from leto_sim.api.hypothesis_settings import adapt_calling_test
 from leto_sim.api.simulation import EVENTS_MAX, SimulatedResult, generate_workload
 from leto_sim.levels import level_named, run_scenario
 from leto_sim.runs.invariants import Invariant
@@ -41,6 +42,7 @@ def walk_machine(
         SimulationFailed: A property was violated. Its `result` is that of the shrunk walk.
         ValueError: There is no `workload`, and none can be generated for `machine`.
     """
+    adapt_calling_test()
     system = SystemUnderTest(
         machine=machine,
         workload=workload or generate_workload(machine, 0),

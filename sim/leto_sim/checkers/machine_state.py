@@ -12,7 +12,7 @@ from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.world.durable_log import DurableState, LogImage
 
 
-@attrs.frozen(kw_only=True, eq=False)
+@attrs.define(kw_only=True, eq=False)  # never changed, but a frozen class is slow to construct
 class MachineState:
     """The state of one simulated host, whether it runs a bare Raft node or a whole server."""
 

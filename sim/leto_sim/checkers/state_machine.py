@@ -53,6 +53,27 @@ class ReferenceMachine(Protocol):
     def snapshot(self) -> bytes: ...
 
 
+class Notation:
+    """The way in which reports show a machine's commands, results and states: here, as bytes."""
+
+    def command(self, command: bytes) -> str:
+        return format_bytes(command)
+
+    def result(self, command: bytes, result: bytes, compared_with: bytes = b"") -> str:
+        del command
+        return format_bytes(result, compared_with)
+
+    def state(self, content: bytes, compared_with: bytes = b"") -> str:
+        return format_bytes(content, compared_with)
+
+    def states(self, ours: bytes, theirs: bytes, _reference: object = None) -> tuple[str, str]:
+        """Format two differing contents. This is a `DiffFormatter`."""
+        return self.state(ours, theirs), self.state(theirs, ours)
+
+
+BYTES: Final = Notation()
+
+
 class StateMachineSafety(Checker):
     """A checker of the entries that nodes apply, and of the contents that result."""
 
@@ -227,6 +248,7 @@ class DeterminismChecker(Checker):
     def __init__(self, was_restored: Callable[[ObservedNode], bool] = lambda _: False) -> None:
         """Start with no results. `was_restored` says whether a node has restored a snapshot."""
         self._was_restored = was_restored
+        self.notation = BYTES
         self._first_results: dict[tuple[Index, int], _FirstResult] = {}
 
     def on_forced_recovery(self, recovery: "ForcedRecovery") -> None:
@@ -264,14 +286,16 @@ class DeterminismChecker(Checker):
             return
         first = first_outcome.replica
         if first_outcome.result != result:
-            verb, first_value, current_value = "returned", first_outcome.result, result
+            verb, format_value = "returned", partial(self.notation.result, command)
+            first_value, current_value = first_outcome.result, result
         elif content is not None and first.content is not None and first.content != content:
-            verb, first_value, current_value = "led to", first.content, content
+            verb, format_value = "led to", partial(self.notation.state)
+            first_value, current_value = first.content, content
         else:
             return
         first_origin = "earlier" if first.name == node.name else f"on {first.name}"
-        contrast = f"{format_bytes(current_value, first_value)} on {node.name}, and {format_bytes(first_value, current_value)} {first_origin}"
-        explanation = f"entry {index}, {format_bytes(command)}, {verb} {contrast}"
+        contrast = f"{format_value(current_value, first_value)} on {node.name}, and {format_value(first_value, current_value)} {first_origin}"
+        explanation = f"entry {index}, {self.notation.command(command)}, {verb} {contrast}"
         evidence = partial(describe_divergence, replica, first)
         raise PropertyViolated(DETERMINISM, explanation, node=node.name, evidence=evidence)
 
@@ -360,4 +384,4 @@ def format_bytes(content: bytes, compared_with: bytes = b"") -> str:
 
 def format_bytes_diff(ours: bytes, theirs: bytes, _reference: object = None) -> tuple[str, str]:
     """Format two differing snapshots for display; this is the default `DiffFormatter`."""
-    return format_bytes(ours, theirs), format_bytes(theirs, ours)
+    return BYTES.states(ours, theirs)

@@ -104,8 +104,10 @@ class NodeView:
         For a class with `@command`, this is an adapter that has the instance's fields. `machine_as`
         returns the instance itself.
         """
-        _ = self._status  # raises `NodeDown` if the node is not running
-        machine = self._get_state().state_machine
+        state = self._get_state()
+        if state.node is None:
+            raise NodeDown(f"{self.name} is not running")
+        machine = state.state_machine
         assert machine is not None, (
             "this cluster runs the built-in key-value store, not your machine"
         )
@@ -185,7 +187,8 @@ class ClusterView:
     @property
     def nodes(self) -> Sequence[NodeView]:
         """All nodes, running or not, except those that are permanently gone."""
-        return [self.node(machine.name) for machine in self._nemesis.machines]
+        state_of = self._nemesis.operator.machine_state
+        return [NodeView(each.name, partial(state_of, each)) for each in self._nemesis.machines]
 
     @property
     def running(self) -> Sequence[NodeView]:

@@ -2,16 +2,14 @@
 
 Hypothesis expects a quick test that runs once, in the calling thread. A simulated test is slow, has
 threads of its own, and is repeated while Leto shrinks its faults. Hypothesis has no public
-interface for that, so this module is the only one that uses its internals for `@world.test`.
+interface for that, so this module uses its internals, as `api.hypothesis_settings` does.
 """
 
-import sys
 import threading
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from random import Random
-from traceback import walk_stack
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -19,8 +17,8 @@ from hypothesis import HealthCheck, _settings, control, reporting, settings
 from hypothesis.errors import HypothesisException
 from hypothesis.internal.conjecture.data import ConjectureData
 
+from leto_sim.api.hypothesis_settings import adapt_calling_test
 from leto_sim.hosts.fakes.fake import call_real
-from leto_sim.hosts.frames import package_of
 from leto_sim.hosts.process import current_process
 
 _SEED_BYTES: Final = 3  # Hypothesis draws bytes evenly, but repeats small integers
@@ -35,20 +33,6 @@ def allow_fixtures(test: Callable[..., object]) -> None:
     vars(test)["_hypothesis_internal_use_settings"] = settings(
         given, suppress_health_check=[*given.suppress_health_check, *checks]
     )
-
-
-def _remove_deadline() -> None:
-    """Give `deadline=None` to the run of `@given` that is calling.
-
-    `@settings` cannot do that, because Hypothesis would then reject the user's own `@settings`.
-    """
-    for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001 - documented
-        if package_of(frame) == "hypothesis":
-            runner: Any = frame.f_locals.get("self")
-            if isinstance(getattr(runner, "settings", None), settings):
-                if runner.settings.deadline is not None:
-                    runner.settings = settings(runner.settings, deadline=None)
-                return
 
 
 class _SharedWithTest(threading.local):
@@ -82,7 +66,7 @@ class Example:
     @contextmanager
     def simulating(self) -> Generator[None]:
         """Let the test's threads use the example within the block, which has no deadline."""
-        _remove_deadline()
+        adapt_calling_test()
         draw = self._data.draw
         variables = control._current_build_context, reporting.reporter, _settings.default_variable  # noqa: SLF001
         with ExitStack() as stack:

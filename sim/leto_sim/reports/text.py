@@ -69,7 +69,8 @@ def render(
         return "\n".join([verdict, *tested, *statistics])
     # The evidence matters more than the last events, so it takes rows from them.
     evidence = result.violation.evidence
-    rows = max(_ROWS_MIN, _ROWS_MAX - len(evidence.lines) - len(evidence.events))
+    evidence_rows = len(evidence.lines) + len(evidence.events) + len(evidence.timeline)
+    rows = max(_ROWS_MIN, _ROWS_MAX - evidence_rows)
     violation_lines = _format_violation(result.violation, columns)
     trace_lines = list(_format_trace(result, rows, columns))
     return "\n".join(
@@ -142,7 +143,12 @@ def _format_violation(violation: Violation, columns: int) -> Sequence[str]:
         *wrap_text(_describe_preceding_faults(violation), max_lines=_FAULT_LINES_MAX),
         *violation.evidence.lines,
     )
-    return (title, *(_truncate(f"  {line}", columns) for line in lines))
+    timeline = violation.evidence.timeline
+    return (
+        title,
+        *(_truncate(f"  {line}", columns) for line in lines),
+        *(_truncate(line, columns) for line in (("", *timeline) if timeline else ())),
+    )
 
 
 def _describe_preceding_faults(violation: Violation) -> str:

@@ -9,7 +9,7 @@ import marshal
 import re
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from enum import Enum
 from hashlib import blake2b
 from itertools import groupby
@@ -65,6 +65,7 @@ class Journal:
         self.fault_counts = Counter[str]()  # how many faults of each kind were injected
         self.exemption_counts = Counter[str]()  # by `Exemption.title`
         self.fault_lines: list[TraceLine] = []  # their trace lines, if the run is traced
+        self.outside_lines: list[TraceLine] = []  # those of all events outside the nodes
         self.operations: list[ClientOperation] = []  # see `begin_operation`
         self.is_traced = traced
         self.halt_at: int | None = None
@@ -74,6 +75,7 @@ class Journal:
         self.listener: Callable[[TraceLine], None] | None = None  # called for each trace line
         # For each node, the event at which its current incarnation last restored a snapshot.
         self.restored_at_event: dict[str, int] = {}
+        self._applied_commands: dict[bytes, tuple[int, bytes]] = {}  # by their data in the log
         self._hasher = blake2b(digest_size=_DIGEST_BYTES)
         self._unhashed_events: list[tuple[Micros, CanonicalValue, CanonicalValue]] = []
         self._lines: list[TraceLine] = []  # all are kept: a violation may refer to old events
@@ -90,6 +92,16 @@ class Journal:
     @property
     def last_events(self) -> tuple[TraceLine, ...]:
         return tuple(self._lines[-self.last_events_max :])
+
+    @property
+    def applied_commands(self) -> Collection[tuple[int, bytes]]:
+        """The commands of a traced run in order, each with the event of its first application."""
+        return self._applied_commands.values()
+
+    def on_applying(self, data: bytes, header_bytes: int) -> None:
+        """Remember that a node applies a command. `data` is unique, and starts with a header."""
+        if self.is_traced and data not in self._applied_commands:
+            self._applied_commands[data] = self.events + 1, data[header_bytes:]
 
     def on_restored(self, node: str) -> None:
         """Remember that the node restores a snapshot during the current event."""
@@ -242,6 +254,7 @@ class Journal:
         self.record_event("world", text)
         if self.is_traced:
             self.trace(f"* {text if describe is None else describe()}")
+            self.outside_lines.append(self._lines[-1])
 
     def log_fault(self, kind: str, text: str, describe: Callable[[], str] | None = None) -> None:
         """Record a fault like `log_event`, and remember it for reports, which count each `kind`."""

@@ -25,6 +25,7 @@ import attrs
 from leto.machine import StateMachine
 from leto.raft.status import Status
 from leto.raft.types import Index, Micros, NodeId
+from leto.replicated import BytesAdapter
 from leto.resp import Reply
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.checkers.memory import IdleMemoryCheck
@@ -32,6 +33,7 @@ from leto_sim.checkers.state_machine import content_of, format_bytes
 from leto_sim.nemesis.cluster_view import NodeView
 from leto_sim.nemesis.nemesis import Nemesis
 from leto_sim.nemesis.operator import OperatedWorld, Operator, can_lead
+from leto_sim.reports.notation import format_fields
 from leto_sim.reports.text import (
     ClientOperation,
     NodeSummary,
@@ -39,6 +41,7 @@ from leto_sim.reports.text import (
     describe_stall,
     summarize_node,
 )
+from leto_sim.reports.timeline import format_timeline
 from leto_sim.reports.view.recording import Recording
 from leto_sim.runs.answers import Answer, NotApplied
 from leto_sim.runs.clients import ClientGroup
@@ -46,7 +49,13 @@ from leto_sim.runs.invariants import CustomFaultRunner, InvariantChecker
 from leto_sim.runs.system import System
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.world.randomness import stream
-from leto_sim.world.result import Evidence, PropertyViolated, RunResult, Violation
+from leto_sim.world.result import (
+    Evidence,
+    PropertyViolated,
+    RunResult,
+    Violation,
+    violated_cause_of,
+)
 from leto_sim.world.time import MS, format_duration
 
 PROGRESS: Final = "the cluster recovers after faults end"
@@ -111,6 +120,7 @@ class ClusterSystem(System, ABC):
         self.clients = list[ClientGroup]()
         self.heals_quorum_first = self.has_healed_quorum_first = False
         self._world = world
+        self._notation = self.checkers.determinism.notation = under_test.notation
         self._slow_checks = slow_checks
         self._healed_quorum: Collection[str] = ()  # names of the nodes, while only they are healed
         self._custom_faults = CustomFaultRunner(under_test.faults, world, nemesis)
@@ -158,11 +168,15 @@ class ClusterSystem(System, ABC):
             operation for operation in self.operations() if operation.is_in_evidence(evidence)
         ]
         texts += [f"{operation.text} {operation.result}" for operation in operations]
-        node_lines = (
-            self.describe_machines()
-            if self.under_test.has_user_machine
-            else self._describe_node_history(error)
-        )
+        node_lines = self._describe_node_history(error)
+        if self.under_test.has_user_machine:
+            node_lines = self.describe_machines()
+            evidence = attrs.evolve(
+                evidence,
+                commands=tuple(command for _, command in self.journal.applied_commands),
+                cause=violated_cause_of(error),
+                timeline=tuple(format_timeline(self.journal, self._notation)),
+            )
         return attrs.evolve(
             evidence,
             lines=(*evidence.lines, *node_lines),
@@ -193,13 +207,20 @@ class ClusterSystem(System, ABC):
         return {host.name: describe_node(host, name_of) for host in hosts}
 
     def describe_machines(self) -> Iterator[str]:
-        """Yield each running state machine's content, and when it was last restored."""
+        """Yield each running state machine's content or fields, and when it was last restored."""
+        first_names: dict[tuple[str, ...], str] = {}  # of the nodes, by their fields
         for node in self.view.running:
             with suppress(Exception):  # the user's machine may be the broken part
                 event = self.journal.restored_at_event.get(node.name)
                 restored = "" if event is None else f", restored from a snapshot at event {event}"
-                content = format_bytes(content_of(node.machine))
-                yield f"{node.name} has applied {node.last_applied}{restored}, holds {content}"
+                start = f"{node.name} has applied {node.last_applied}{restored}, holds"
+                if not isinstance(machine := node.machine, BytesAdapter):
+                    yield f"{start} {format_bytes(content_of(machine))}"
+                    continue
+                lines = tuple(f"  {name}={text}" for name, text in format_fields(machine).items())
+                first_name = first_names.setdefault(lines, node.name)
+                is_first = first_name == node.name
+                yield from (start, *lines) if is_first else [f"{start} the same as {first_name}"]
 
     def node_summaries(self) -> Sequence[NodeSummary]:
         name_of = self._world.name_of
@@ -451,8 +472,9 @@ class ClusterSystem(System, ABC):
         ]
         for (name, content), (other_name, other_content) in pairwise(contents):
             if content != other_content:
-                contrast = f"{format_bytes(content, other_content)}, {other_name} {format_bytes(other_content, content)}"
-                raise PropertyViolated(SAME_CONTENT, f"{name} holds {contrast}")
+                text, other_text = self._notation.states(content, other_content)
+                explanation = f"{name} holds {text}, {other_name} {other_text}"
+                raise PropertyViolated(SAME_CONTENT, explanation)
 
     def run_for(self, duration_us: Micros) -> None:
         """Process events until `duration_us` of virtual time has passed."""

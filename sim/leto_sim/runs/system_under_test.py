@@ -3,6 +3,8 @@
 import attrs
 
 from leto.machine import StateMachine
+from leto_sim.checkers.state_machine import BYTES, Notation
+from leto_sim.reports.notation import MachineNotation
 from leto_sim.runs.invariants import Invariant, ScheduledFault
 from leto_sim.workloads import Registers, RegisterWorkload, Workload
 from leto_sim.workloads.classes import AnyFactory, Outcomes, as_state_machine
@@ -25,6 +27,11 @@ class SystemUnderTest:
     def new_machine(self) -> StateMachine:
         """Create a state machine, in an adapter if it is a class with `@command`."""
         return as_state_machine(self.machine(), self._outcomes)
+
+    @property
+    def notation(self) -> Notation:
+        """A notation for the commands and states of the machine."""
+        return MachineNotation(self.new_machine) if self.has_user_machine else BYTES
 
     @property
     def has_user_machine(self) -> bool:

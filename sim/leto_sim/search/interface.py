@@ -48,15 +48,8 @@ class Outcome(Generic[CaseT, RunT]):
                 return type(self.error).__qualname__, *lines[-1:]
 
 
-class SimulatedTest(ABC, Generic[CaseT, RunT]):
-    """A test that runs once per case, and gives the same outcome for the same case.
-
-    Attributes:
-        is_repeatable: False if the test uses something real, so that a run can neither be repeated
-            exactly nor recorded.
-    """
-
-    is_repeatable = True
+class ShrinkableTest(ABC, Generic[CaseT, RunT]):
+    """A test that runs once per case, and gives the same outcome for the same case."""
 
     @abstractmethod
     def run(self, case: CaseT, *, recorded: bool = False) -> Outcome[CaseT, RunT]:
@@ -80,6 +73,17 @@ class SimulatedTest(ABC, Generic[CaseT, RunT]):
     @abstractmethod
     def measure(self, outcome: Outcome[CaseT, RunT]) -> Mapping[str, int]:
         """Return the sizes that shrinking can reduce, by their unit: `{"faults": 3}`."""
+
+
+class SimulatedTest(ShrinkableTest[CaseT, RunT]):
+    """A test whose failures can also be explained and drawn.
+
+    Attributes:
+        is_repeatable: False if the test uses something real, so that a run can neither be repeated
+            exactly nor recorded.
+    """
+
+    is_repeatable = True
 
     @abstractmethod
     def fingerprint(self, outcome: Outcome[CaseT, RunT]) -> Hashable:

@@ -61,6 +61,7 @@ class ScenarioTest(SimulatedTest[AnyScenario, ScenarioRun]):
 
     level: Level[Any]
     shown_commands: Mapping[str, str] = attrs.field(factory=dict[str, str])
+    explanation: str = ""  # replaces the description of the run
 
     def run(self, case: AnyScenario, *, recorded: bool = False) -> ScenarioOutcome:
         try:
@@ -86,7 +87,7 @@ class ScenarioTest(SimulatedTest[AnyScenario, ScenarioRun]):
         return None if outcome.run.finished is None else outcome.run.finished.digest
 
     def explain(self, failed: ScenarioOutcome) -> Iterable[str]:
-        return render(failed.run.result).splitlines()
+        return (self.explanation or render(failed.run.result)).split("\n")
 
     def commands(self, failed: ScenarioOutcome) -> Mapping[str, str]:
         del failed

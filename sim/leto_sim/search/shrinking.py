@@ -12,10 +12,11 @@ from typing import Final, Generic, TypeVar
 import attrs
 
 from leto_sim.reports.text import pluralize
-from leto_sim.search.interface import CaseT, Outcome, RunT, SimulatedTest
+from leto_sim.search.interface import CaseT, Outcome, RunT, ShrinkableTest
 
 ATTEMPTS_MAX: Final = 100
 ItemT = TypeVar("ItemT")
+OtherT = TypeVar("OtherT")
 
 
 @attrs.frozen
@@ -44,6 +45,16 @@ class Shrunk(Generic[CaseT, RunT]):
     is_done: bool
     ended_by: BaseException | None = None
 
+    def with_smallest(self, smallest: Outcome[ItemT, OtherT]) -> "Shrunk[ItemT, OtherT]":
+        """Return the same account of the search, for a report that shows another run."""
+        return Shrunk(
+            smallest=smallest,
+            reductions=self.reductions,
+            attempts=self.attempts,
+            is_done=self.is_done,
+            ended_by=self.ended_by,
+        )
+
     @property
     def summary(self) -> str:
         """One line with the number of attempts, the reductions, and why the search ended."""
@@ -64,7 +75,7 @@ class Shrunk(Generic[CaseT, RunT]):
 
 
 def shrink(
-    test: SimulatedTest[CaseT, RunT],
+    test: ShrinkableTest[CaseT, RunT],
     failed: Outcome[CaseT, RunT],
     budget: Budget = Budget(),
     on_attempt: Callable[[CaseT], object] = lambda _: None,

@@ -20,6 +20,11 @@ class Evidence:
     operations: tuple[tuple[str, int, str], ...] = ()
     events: "tuple[TraceLine, ...]" = ()  # the trace lines of the writes involved
     faults: "tuple[TraceLine, ...]" = ()  # the trace lines of all faults before the violation
+    # All that a user's state machine has applied, in order.
+    commands: tuple[bytes, ...] = attrs.field(default=(), repr=False)
+    # The property that this machine has violated, if a server has reported that as its own error.
+    cause: str | None = None
+    timeline: tuple[str, ...] = ()  # text for display: the last of them, among the faults
 
 
 class PropertyViolated(Exception):
@@ -55,6 +60,14 @@ class PropertyViolated(Exception):
         self.explanation = explanation
         self.node = node
         self.evidence = evidence
+
+
+def violated_cause_of(error: BaseException) -> str | None:
+    """Return the name of a property whose violation has led to `error`, if there is one."""
+    cause = error.__cause__
+    if isinstance(cause, PropertyViolated):
+        return cause.released_name
+    return None if cause is None else violated_cause_of(cause)
 
 
 def describe_exception(error: Exception) -> str:

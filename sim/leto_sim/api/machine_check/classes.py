@@ -3,9 +3,12 @@
 This module generates random calls from the type annotations of commands.
 """
 
-from collections.abc import Callable, Mapping
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial, wraps
-from typing import Final, TypeAlias, cast
+from itertools import takewhile
+from operator import mul
+from typing import Any, Final, TypeAlias, cast, get_args, get_origin
 
 from hypothesis import strategies as st
 from hypothesis.errors import UnsatisfiedAssumption
@@ -13,32 +16,50 @@ from hypothesis.strategies import SearchStrategy
 
 from leto.machine import StateMachine
 from leto.replicated import CommandTable, Machine, NotPlain
+from leto.replicated.machine import declares_effects
+from leto.replicated.tagged import is_union
 from leto.replicated.type_hints import unwrap
-from leto_sim.api.machine_check.log_time import TimedAdapter
+from leto_sim.api.machine_check.log_time import GivenTimes, LogTime, TimedAdapter
 from leto_sim.workloads.classes import AnyFactory, Outcomes, cluster_commands, public_commands
 from leto_sim.workloads.random_calls import draw_valid_values
 
 Factory: TypeAlias = Callable[[], StateMachine]
 ClassFactory: TypeAlias = Callable[[], Machine]
 
+# `st.text` first builds tables of all characters, which takes seconds in each new checkout.
+_CHARACTERS: Final = st.one_of(
+    st.integers(ord("a"), ord("z")),
+    st.integers(0, 0x7F),
+    st.integers(0x80, 0xD7FF),
+    st.integers(0xE000, sys.maxunicode),  # after the surrogates
+).map(chr)
+_TEXTS: Final = st.lists(_CHARACTERS).map("".join)
+_SHORT_TEXTS: Final = st.builds(
+    mul, st.lists(_CHARACTERS, max_size=3).map("".join), st.sampled_from((1,) * 15 + (8,))
+)
+_LETTERS: Final = "abc"
 # Small domains make it likely that different calls use the same values.
 _SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
     int: st.integers(-2, 9),
-    str: st.sampled_from(("", "a", "b")) | st.text(max_size=3),
+    str: st.sampled_from(("", "a", "b")) | _SHORT_TEXTS,
 }
 
 
-def as_bytes_factory(factory: AnyFactory, seed: int = 0) -> Factory:
+def as_bytes_factory(
+    factory: AnyFactory, seed: int = 0, *, times_ms: Sequence[int] = ()
+) -> Factory:
     """Return a factory of `StateMachine`s, which wraps any `Machine` in an adapter.
 
-    `seed` decides how the time of a `Machine` advances.
+    `seed` decides how the time of a `Machine` advances, unless `times_ms` gives it for each call.
     """
     outcomes: Outcomes = {}
 
     @wraps(factory)  # so that a subprocess can import it by name
     def make() -> StateMachine:
         machine = factory()
-        return TimedAdapter(machine, seed, outcomes) if isinstance(machine, Machine) else machine
+        if not isinstance(machine, Machine):
+            return machine
+        return TimedAdapter(machine, GivenTimes(times_ms) if times_ms else LogTime(seed), outcomes)
 
     return make
 
@@ -46,6 +67,12 @@ def as_bytes_factory(factory: AnyFactory, seed: int = 0) -> Factory:
 def as_class_factory(factory: AnyFactory) -> ClassFactory | None:
     """Return the factory if it creates `Machine` objects, else None."""
     return cast("ClassFactory", factory) if isinstance(factory(), Machine) else None
+
+
+def is_deterministic(factory: AnyFactory) -> bool:
+    """Return whether a machine's commands must be deterministic, because each node runs them."""
+    machine = factory()
+    return not (isinstance(machine, Machine) and declares_effects(machine))
 
 
 def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchStrategy[bytes]:
@@ -62,6 +89,30 @@ def call_strategy(factory: ClassFactory, *, since: int | None = None) -> SearchS
     )
 
 
+def with_simpler_strings(
+    table: CommandTable, calls: Sequence[bytes]
+) -> Iterator[tuple[bytes, ...]]:
+    """Yield the calls with all `str` arguments of one value replaced by an earlier letter."""
+    decoded = list(map(table.decode_call, calls))
+    places: dict[str, list[tuple[int, str]]] = {}  # of each string: the call and the parameter
+    for position, (name, arguments) in enumerate(decoded):
+        for parameter, annotation in table.parameters(name).items():
+            if annotation is str and parameter in arguments:
+                places.setdefault(arguments[parameter], []).append((position, parameter))
+    for text, uses in places.items():
+        for letter in takewhile(text.__ne__, _LETTERS):
+            changed = [dict(arguments) for _, arguments in decoded]
+            for position, parameter in uses:
+                changed[position][parameter] = letter
+            names = (name for name, _ in decoded)
+            yield tuple(map(partial(_encode_call, table), names, changed))
+
+
+def _encode_call(table: CommandTable, name: str, arguments: dict[str, object]) -> bytes:
+    positional = tuple(table.signature(name).take_positional_only(arguments))
+    return table.build_call(name, positional, arguments).body
+
+
 def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[bytes]:
     """Return a strategy for encoded calls of one command, with arguments of its declared types."""
     arguments = {
@@ -74,9 +125,7 @@ def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[byt
 
     def encode_call(values: dict[str, object]) -> bytes | None:
         try:
-            return table.build_call(
-                name, tuple(signature.take_positional_only(values)), values
-            ).body
+            return _encode_call(table, name, values)
         except NotPlain:  # such as NaN inside a tuple
             return None
 
@@ -98,7 +147,7 @@ def _value_strategy(annotation: object, place: str) -> SearchStrategy[object]:
     @st.composite
     def values(draw: st.DrawFn) -> object:
         try:
-            return draw(st.from_type(cast("type[object]", annotation)))
+            return draw(_from_type(annotation))
         except UnsatisfiedAssumption:
             raise
         except Exception:  # noqa: BLE001, S110 - a validator may raise anything
@@ -106,3 +155,23 @@ def _value_strategy(annotation: object, place: str) -> SearchStrategy[object]:
         return draw(st.sampled_from(fallback_values()))
 
     return values()
+
+
+def _from_type(annotation: Any) -> SearchStrategy[object]:  # noqa: ANN401 - any annotation
+    """Return `st.from_type`, but with `_TEXTS` for the strings in unions and usual collections."""
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if annotation is str:
+        return _TEXTS
+    if is_union(annotation):
+        return st.one_of([_from_type(member) for member in arguments])
+    if origin is list and arguments:
+        return st.lists(_from_type(arguments[0]))
+    if origin is tuple and arguments[1:] == (...,):
+        return st.lists(_from_type(arguments[0])).map(tuple)
+    if origin is tuple and arguments:
+        return st.tuples(*map(_from_type, arguments))
+    if origin is dict and arguments[:1] in ((str,), (int,)):
+        return st.dictionaries(*map(_from_type, arguments))
+    if origin in (set, frozenset) and arguments == (str,):
+        return st.lists(_TEXTS).map(origin)
+    return st.from_type(annotation)

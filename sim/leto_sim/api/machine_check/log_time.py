@@ -4,7 +4,7 @@ Most steps are small, so that a lease is still held at the next call. Some are l
 and deadlines of any usual length expire.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from itertools import chain
 from typing import Final
@@ -14,7 +14,7 @@ from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.machine import context_of
 from leto_sim.workloads.classes import ClassAdapter, Outcomes
 
-_START_MS: Final = 1_700_000_000_000
+START_MS: Final = 1_700_000_000_000
 _SECOND, _MINUTE, _HOUR, _DAY = 1_000, 60_000, 3_600_000, 86_400_000
 # Round numbers, so that a call sometimes arrives exactly at a deadline.
 _STEPS_MS: Final = (
@@ -28,7 +28,7 @@ class LogTime:
     """A time that depends only on a seed and on the calls so far, so that all nodes agree on it."""
 
     def __init__(self, seed: int) -> None:
-        self.now_ms = _START_MS
+        self.now_ms = START_MS
         self.seed = seed
 
     def advance(self, call: bytes) -> int:
@@ -38,12 +38,34 @@ class LogTime:
         return self.now_ms
 
 
+class GivenTimes(LogTime):
+    """A time that is given for each call, and then stops. Its `seed` counts the calls."""
+
+    def __init__(self, times_ms: Sequence[int]) -> None:
+        super().__init__(0)
+        self.now_ms = min(self.now_ms, times_ms[0])
+        self._times_ms = times_ms
+
+    def advance(self, call: bytes) -> int:
+        del call
+        self.seed += 1
+        self.now_ms = self._times_ms[min(self.seed, len(self._times_ms)) - 1]
+        return self.now_ms
+
+
+def seeded_times(seed: int, calls: Iterable[bytes]) -> tuple[int, ...]:
+    """Return the time of each call under a `LogTime` with this seed."""
+    return tuple(map(LogTime(seed).advance, calls))
+
+
 class TimedAdapter(ClassAdapter):
     """The adapter of a class whose `now_ms` advances. The last line of a snapshot has the time."""
 
-    def __init__(self, machine: Machine, seed: int, outcomes: Outcomes | None = None) -> None:
+    def __init__(
+        self, machine: Machine, log_time: LogTime, outcomes: Outcomes | None = None
+    ) -> None:
         super().__init__(machine, outcomes)
-        self._log_time = LogTime(seed)
+        self._log_time = log_time
         context_of(machine).now_ms = self._log_time.now_ms
 
     def apply(self, command: bytes) -> bytes:

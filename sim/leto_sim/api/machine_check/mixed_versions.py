@@ -13,7 +13,7 @@ from leto.replicated.described_calls import DescribedCommandTable
 from leto.replicated.machine import context_of
 from leto.replicated.state import StateReader, encode_lines, freeze
 from leto_sim.api.machine_check.classes import ClassFactory, Factory
-from leto_sim.api.machine_check.log_time import TimedAdapter
+from leto_sim.api.machine_check.log_time import LogTime, TimedAdapter
 
 
 def alternating_versions(earlier: ClassFactory, newer: ClassFactory, seed: int) -> Factory:
@@ -26,7 +26,7 @@ class _MixedVersionMachine(TimedAdapter):
     """A machine of one version. An object of the other version serves to translate its fields."""
 
     def __init__(self, old: Machine, new: Machine, seed: int, *, is_new: bool) -> None:
-        super().__init__(new if is_new else old, seed)
+        super().__init__(new if is_new else old, LogTime(seed))
         self._has_effects = False  # the cluster switches only when no earlier version is left
         self._old, self._new = old, new
         tables = [DescribedCommandTable(machine, lambda: None) for machine in (old, new)]

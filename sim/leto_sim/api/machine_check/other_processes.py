@@ -45,6 +45,7 @@ class FactoryLocation:
     file: str
     name: str
     needs_django: bool = False  # a module that imports Django models needs `django.setup()` first
+    times_ms: Sequence[int] = ()  # see `as_bytes_factory`
 
     def load(self) -> Factory:
         """Import the factory by its module's name, or failing that, from its file."""
@@ -59,7 +60,7 @@ class FactoryLocation:
             module = sys.modules[spec.name] = module_from_spec(spec)
             spec.loader.exec_module(module)
             factory = attrgetter(self.name)(module)
-        return as_bytes_factory(cast("AnyFactory", factory))
+        return as_bytes_factory(cast("AnyFactory", factory), times_ms=self.times_ms)
 
 
 def locate_factory(factory: Factory) -> FactoryLocation | None:

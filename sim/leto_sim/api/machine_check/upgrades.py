@@ -179,7 +179,7 @@ def check_backup(path: Path, newer: ClassFactory, calls: Sequence[bytes] | None)
     warn_about_losses(node.commands.schemas.losses())
     if not node.deployment.hosts:
         reason = f"{path} is from a release of Leto that did not describe its types"
-        warnings.warn(f"{reason}, so this test cannot detect most edits", stacklevel=3)
+        warnings.warn(f"{reason}, so this test cannot detect most edits", stacklevel=4)
         return (f"edited types and commands: {reason}",)
     return ("edited bodies of commands: a backup has no code",)
 
@@ -187,7 +187,7 @@ def check_backup(path: Path, newer: ClassFactory, calls: Sequence[bytes] | None)
 def warn_about_losses(losses: Iterable[str]) -> None:
     """Give the caller of `check_machine` the warnings that real nodes would log."""
     for loss in losses:
-        warnings.warn(f"the deploy loses data: {loss}", stacklevel=4)
+        warnings.warn(f"the deploy loses data: {loss}", stacklevel=5)
 
 
 def _read_snapshot(path: Path) -> bytes:

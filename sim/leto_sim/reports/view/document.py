@@ -89,7 +89,10 @@ def build_document(
         ],
         "operations": list(_encode_operations(recording, operations)),
         "witness": {
-            "lines": list(dict.fromkeys([*evidence.lines, *machine_lines])),
+            "lines": [
+                *evidence.lines,
+                *(each for each in machine_lines if each not in evidence.lines),
+            ],
             "operations": [
                 operation_index
                 for operation_index, item in enumerate(operations)

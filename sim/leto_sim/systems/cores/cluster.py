@@ -85,7 +85,9 @@ class CoreCluster:
         self.checker_set = Checkers(
             trusts_clocks=not scenario.breaks_clock_bound, config=scenario.config
         )
-        self.checker_set.safety.set_reference(parts.new_machine, parts.workload.header_bytes)
+        self.checker_set.safety.set_reference(
+            parts.new_machine, parts.workload.header_bytes, parts.notation.states
+        )
         self.network = DatagramNetwork(
             self.scheduler, self.seed, scenario.network_conditions, self._deliver
         )

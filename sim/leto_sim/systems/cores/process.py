@@ -433,6 +433,8 @@ class MachineRunner:
         """Apply the commands in `entries`, and report that to the checkers and to the node."""
         for entry in entries:
             if type(entry.payload) is Command:
+                if self._journal.is_traced:
+                    self._journal.on_applying(entry.payload.data, self._workload_header_bytes)
                 self._apply_command(
                     entry.id.index, entry.payload.data[self._workload_header_bytes :]
                 )

@@ -41,6 +41,7 @@ class UserStateMachine(StateMachine):
 
         If `returns_wrong_results` is set, the caller gets a corrupted result.
         """
+        self._journal.on_applying(command, self._header_size_bytes)
         result = call_checked(
             self._name, "apply", self.wrapped.apply, command[self._header_size_bytes :]
         )

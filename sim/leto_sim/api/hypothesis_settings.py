@@ -1,0 +1,79 @@
+"""The settings of Hypothesis for a test in which each example is a simulation.
+
+1. There is no deadline.
+2. There is no `Phase.explain`, unless the user has chosen the phases. Before Python 3.12, it traces
+   each line of the simulator after the first failure, which is several times as slow. In the end,
+   it repeats the smallest example for each of its arguments.
+
+`@settings` cannot do that, because Hypothesis would then reject the user's own `@settings`. So this
+module uses internals, and changes the objects that run the calling test.
+"""
+
+import sys
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from random import Random
+from traceback import walk_stack
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from hypothesis import Phase
+    from hypothesis.strategies import SearchStrategy
+
+ExampleT = TypeVar("ExampleT")
+
+# ruff: noqa: PLC0415 - a simulation outside of Hypothesis should not have to import it
+
+
+def adapt_calling_test() -> None:
+    """Give these settings to the test of Hypothesis that is calling, if there is one."""
+    if "hypothesis" not in sys.modules:
+        return
+    from hypothesis import currently_in_test_context, settings
+
+    if not currently_in_test_context():
+        return
+    for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001 - documented
+        if str(frame.f_globals.get("__name__")).partition(".")[0] != "hypothesis":
+            continue
+        runner: Any = frame.f_locals.get("self")
+        given = getattr(runner, "settings", None)
+        if isinstance(given, settings):
+            phases = _adapt_phases(given.phases)
+            if given.deadline is not None or phases != given.phases:
+                runner.settings = settings(given, deadline=None, phases=phases)
+
+
+def _adapt_phases(phases: "Collection[Phase]") -> "Collection[Phase]":
+    from hypothesis import Phase, settings
+
+    # Settings inherit the very same tuple, whereas an argument is copied.
+    is_default = phases is settings.get_profile("default").phases and len(phases) == len(Phase)
+    return tuple(each for each in phases if each is not Phase.explain) if is_default else phases
+
+
+def search(
+    strategy: "SearchStrategy[ExampleT]",
+    fails: Callable[[ExampleT], bool],
+    examples: int,
+    seed: int | None = None,
+) -> None:
+    """Pass examples to `fails`, and then ever smaller variants of the first that fails.
+
+    The same arguments give the same examples. This also works within a test of Hypothesis.
+    """
+    from hypothesis import HealthCheck, Phase, find, settings
+    from hypothesis._settings import local_settings
+    from hypothesis.errors import Flaky, NoSuchExample
+
+    chosen = settings(
+        max_examples=examples,
+        database=None,
+        derandomize=True,
+        deadline=None,
+        phases=(Phase.generate, Phase.shrink),
+        suppress_health_check=list(HealthCheck),
+    )
+    # The check for nested tests reads the current settings, and not those that `find` gets.
+    with local_settings(chosen), suppress(NoSuchExample, Flaky):
+        find(strategy, fails, settings=chosen, random=None if seed is None else Random(seed))

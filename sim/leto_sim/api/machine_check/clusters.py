@@ -1,0 +1,129 @@
+"""The simulated clusters of `check_machine`, and the report of one that fails."""
+
+from collections.abc import Callable, Iterable, Sequence
+from random import Random
+from typing import Final, TypeAlias
+
+import attrs
+from hypothesis.strategies import SearchStrategy
+
+from leto_sim.api.hypothesis_settings import search
+from leto_sim.api.machine_check.classes import Factory
+from leto_sim.api.machine_check.reduction import reduce_to_commands
+from leto_sim.api.machine_check.report import MachineBroken, describe_reduced, format_test, name_of
+from leto_sim.api.simulation import SimulatedResult, simulate
+from leto_sim.levels import level_of, run_scenario
+from leto_sim.reports.text import format_commands, render
+from leto_sim.runs.invariants import Invariant
+from leto_sim.search.scenarios import ScenarioTest, outcome_of
+from leto_sim.search.shrinking import Budget, shrink
+from leto_sim.workloads import CommandWorkload, check_commands
+from leto_sim.workloads.classes import AnyFactory
+
+_NODES: Final = (3, 5)
+_COMMANDS_BUDGET: Final = Budget(attempts_max=200)
+_FAULTS_BUDGET: Final = Budget(attempts_max=40)  # each attempt is a whole run
+_DRAWN_COMMANDS_MIN: Final = 100  # about as many as a cluster of the default size applies
+_DRAWN_COMMANDS_MAX: Final = 1_000
+_EVENTS_PER_COMMAND: Final = 20
+
+Commands: TypeAlias = SearchStrategy[bytes] | Sequence[bytes] | Callable[[Random], bytes]
+"""A source of commands: a sequence, a function that draws one, or a Hypothesis strategy."""
+
+
+@attrs.frozen(kw_only=True)
+class Clusters:
+    """One cluster for each seed. The attributes are those of `check_machine`."""
+
+    seeds: Iterable[int]
+    events: int
+    level: str
+    invariants: Sequence[Invariant] = ()
+    generates_calls: bool = False  # true if the user has given no `commands`
+
+    def run(
+        self,
+        factory_for: Callable[[int], Factory],
+        commands: Commands,
+    ) -> list[SimulatedResult]:
+        """Return the runs up to the first that fails. `factory_for` gets the seed."""
+        runs: list[SimulatedResult] = []
+        for seed in self.seeds:
+            run = simulate(
+                factory_for(seed),
+                level=self.level,
+                seed=seed,
+                nodes=_NODES[seed % len(_NODES)],
+                events=self.events,
+                workload=CommandWorkload(commands=self._commands_for(seed, commands)),
+                invariants=self.invariants,
+                compares_every_content=True,
+            )
+            runs.append(run)
+            if run.violation is not None:
+                break
+        return runs
+
+    def _commands_for(
+        self, seed: int, commands: Commands
+    ) -> Sequence[bytes] | Callable[[Random], bytes]:
+        """Return the commands of one cluster. From a strategy, each seed draws its own."""
+        if not isinstance(commands, SearchStrategy):
+            return commands
+        drawn: dict[bytes, None] = {}
+
+        def record(command: bytes) -> bool:
+            check_commands([command])
+            drawn[command] = None
+            return False
+
+        count = max(self.events // _EVENTS_PER_COMMAND, _DRAWN_COMMANDS_MIN)
+        search(commands, record, min(count, _DRAWN_COMMANDS_MAX), seed)
+        return list(drawn)
+
+    def arguments_for(self, run: SimulatedResult) -> list[str]:
+        """Return the arguments of `check_machine` that select the cluster of a run."""
+        return [f"seeds=[{run.seed}]", f"events={self.events}", f"level={self.level!r}"]
+
+    def explain_by_commands(
+        self, run: SimulatedResult, machine: AnyFactory
+    ) -> MachineBroken | None:
+        """Return the error for a failed run, if its commands explain it without a fault."""
+        assert run.violation is not None, "only failed runs are explained"
+        reduced = reduce_to_commands(
+            run, machine, _COMMANDS_BUDGET, advances_time=True, has_any_strings=self.generates_calls
+        )
+        if reduced is None:
+            return None
+        if reduced.ended_by is not None:
+            raise reduced.ended_by
+        text = f"{describe_reduced(run.violation, reduced)}\n"
+        message = self._frame(run, machine, text, reduced.summary)
+        return MachineBroken(message, finding=reduced.smallest.run, result=run)
+
+    def explain_by_faults(
+        self, run: SimulatedResult, machine: AnyFactory, arguments: Sequence[str]
+    ) -> MachineBroken:
+        """Shrink the scenario of a failed run, and return its error.
+
+        `arguments` is the code of those arguments of `check_machine` on which a cluster depends.
+        """
+        level = level_of(run.scenario).with_system(run.parts)
+        shrunk = shrink(ScenarioTest(level), outcome_of(run.scenario, run), _FAULTS_BUDGET)
+        if shrunk.ended_by is not None:
+            raise shrunk.ended_by
+        smallest = run_scenario(level, shrunk.smallest.case)
+        is_repeated = (
+            outcome_of(shrunk.smallest.case, smallest).signature == shrunk.smallest.signature
+        )
+        test = format_test("check_machine", machine, [*arguments, *self.arguments_for(run)])
+        text = f"{render(smallest if is_repeated else run)}\n\n{test}\n"
+        message = self._frame(run, machine, text, shrunk.summary if is_repeated else "")
+        return MachineBroken(message, result=run)
+
+    def _frame(self, run: SimulatedResult, machine: AnyFactory, text: str, shrunk: str) -> str:
+        name = name_of(machine)
+        call = f"check_machine({name}, ..., {', '.join(self.arguments_for(run))})"
+        return "\n".join(
+            [f"{name}, in a cluster", text, *format_commands(replay=call, shrunk=shrunk)]
+        )

@@ -1,0 +1,65 @@
+"""`replay_commands`, which turns the commands of a report into a regression test."""
+
+from collections.abc import Sequence
+
+import attrs
+
+from leto_sim.api.hypothesis_settings import adapt_calling_test
+from leto_sim.api.machine_check.replay import NODES, Replay
+from leto_sim.api.machine_check.report import MachineBroken, name_of, notation_of
+from leto_sim.runs.invariants import Invariant
+from leto_sim.workloads import check_commands
+from leto_sim.workloads.classes import AnyFactory
+
+
+def replay_commands(
+    machine: AnyFactory,
+    commands: Sequence[bytes],
+    *,
+    times_ms: Sequence[int] = (),
+    invariants: Sequence[Invariant] = (),
+    nodes: int = NODES,
+    restore_after: int | None = None,
+    watches_calls: bool = True,
+) -> None:
+    """Test one list of commands without faults. A report prints this call for its own commands.
+
+    With `invariants`, a cluster applies the commands in order. Without them, the list gets the
+    tests that `check_machine` gives each of its lists: restores at all positions, and processes
+    with other hash seeds.
+
+    Args:
+        machine: A factory of state machines, such as the class.
+        commands: The commands. For a class with `@command`, see `encoded_calls`.
+        times_ms: The `now_ms` of a `Machine` at each command. By default, it does not advance.
+        invariants: Your own properties to check in the cluster.
+        nodes: The number of nodes in that cluster.
+        restore_after: The number of commands after which one of its nodes restarts from a snapshot.
+        watches_calls: Without `invariants`, whether it is an error if `apply` reads a clock or a
+            random source.
+
+    Raises:
+        MachineBroken: The commands have revealed a failure.
+        TypeError: A command is not `bytes`.
+        ValueError: `times_ms` or `restore_after` does not fit the commands, or there is no node.
+    """
+    adapt_calling_test()
+    check_commands(commands)
+    if times_ms and len(times_ms) != len(commands):
+        raise ValueError(f"times_ms has {len(times_ms)} times for {len(commands)} commands")
+    if restore_after is not None and restore_after not in range(len(commands) + 1):
+        raise ValueError(f"restore_after={restore_after}: it must be from 0 to {len(commands)}")
+    if nodes < 1:
+        raise ValueError(f"nodes={nodes}: a cluster needs at least one node")
+    replay = Replay(
+        machine=machine,
+        commands=tuple(commands),
+        times_ms=tuple(times_ms),
+        invariants=tuple(invariants),
+        nodes=nodes,
+        restore_after=restore_after,
+        watches_calls=watches_calls,
+    )
+    if (finding := replay.run(in_other_processes=True)) is not None:
+        finding = attrs.evolve(finding, times_ms=replay.times_ms)
+        raise MachineBroken(finding.render(name_of(machine), notation_of(machine)), finding=finding)

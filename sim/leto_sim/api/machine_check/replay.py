@@ -1,0 +1,172 @@
+"""One given list of commands, without faults: for shrinking, and for regression tests.
+
+With invariants, a cluster of Raft cores applies the commands one by one. Without them, the list
+gets a `MachineTrial`.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final, Self
+
+import attrs
+
+from leto_sim.api.machine_check.classes import Factory, as_bytes_factory, is_deterministic
+from leto_sim.api.machine_check.log_time import START_MS
+from leto_sim.api.machine_check.other_processes import HashSeedProcesses, locate_factory
+from leto_sim.api.machine_check.trial import Finding, MachineTrial, RuleBroken
+from leto_sim.api.simulated_cluster import MANUAL_WORKLOAD
+from leto_sim.checkers.state_machine import content_of
+from leto_sim.runs.answers import Answer
+from leto_sim.runs.cluster_system import SlowChecks
+from leto_sim.runs.invariants import Invariant, check_invariant
+from leto_sim.runs.system_under_test import SystemUnderTest
+from leto_sim.systems.cores.scenario import Scenario
+from leto_sim.systems.cores.system import CoreSystem
+from leto_sim.workloads.classes import AnyFactory
+from leto_sim.world.result import PropertyViolated
+from leto_sim.world.time import MS
+
+NODES: Final = 3
+_SHORT_LIST_MAX: Final = 40  # a full trial takes quadratic time
+_COMMANDS_AFTER_RESTORE: Final = 8  # in a longer list
+_SNAPSHOT_WAIT_US: Final = 50 * MS
+_NO_SLOW_CHECKS: Final = SlowChecks(busy_memory=False, healthy_cluster=False)
+
+
+@attrs.frozen(kw_only=True)
+class Replay:
+    """A list of commands, and all that is needed to repeat it: see `replay_commands`."""
+
+    machine: AnyFactory
+    commands: tuple[bytes, ...]
+    times_ms: tuple[int, ...] = ()
+    invariants: tuple[Invariant, ...] = ()
+    nodes: int = NODES
+    restore_after: int | None = None
+    watches_calls: bool = False
+
+    def with_only(self, positions: Sequence[int]) -> Self:
+        """Return a replay of the commands at these positions. Each one keeps its time."""
+        restore_after = self.restore_after
+        if restore_after is not None:
+            restore_after = sum(position < restore_after for position in positions)
+        return attrs.evolve(
+            self,
+            commands=tuple(self.commands[position] for position in positions),
+            times_ms=self.times_ms and tuple(self.times_ms[position] for position in positions),
+            restore_after=restore_after,
+        )
+
+    def run(self, *, in_other_processes: bool = False) -> Finding | None:
+        """Apply the commands, and return the failure that they reveal, if any."""
+        times_ms = self.times_ms or (START_MS,)
+        factory = as_bytes_factory(self.machine, times_ms=times_ms)
+        if self.invariants:
+            return _ClusterReplay(self, factory).run()
+        must_repeat = (self.watches_calls or in_other_processes) and is_deterministic(self.machine)
+        is_short = len(self.commands) <= _SHORT_LIST_MAX
+        trial = MachineTrial(
+            factory,
+            self.commands,
+            watches_calls=self.watches_calls and must_repeat,
+            commands_after_restore=None if is_short else _COMMANDS_AFTER_RESTORE,
+        )
+        try:
+            steps = trial.run()
+            location = locate_factory(factory) if in_other_processes and must_repeat else None
+            with HashSeedProcesses(
+                location and attrs.evolve(location, times_ms=times_ms)
+            ) as others:
+                if others.is_ready:
+                    others.send(self.commands)
+                    others.compare(self.commands, steps, others.receive())
+        except RuleBroken as broken:
+            return broken.finding
+        return None
+
+
+class _ClusterReplay:
+    """A healthy cluster that applies the commands of a `Replay`, and checks its invariants."""
+
+    def __init__(self, replay: Replay, factory: Factory) -> None:
+        under_test = SystemUnderTest(
+            machine=factory, workload=MANUAL_WORKLOAD, invariants=replay.invariants
+        )
+        scenario = Scenario(seed=0, nodes=replay.nodes)
+        self._system = CoreSystem(scenario, under_test, slow_checks=_NO_SLOW_CHECKS)
+        self._replay = replay
+        self._sent_count = 0
+        self._answers = list[Answer]()
+        self._restored_node: str | None = None
+
+    def run(self) -> Finding | None:
+        try:
+            self._apply_all()
+        except PropertyViolated as error:
+            return self._to_finding(error)
+        return None
+
+    def _apply_all(self) -> None:
+        system = self._system
+        self._settle()
+        for position in range(len(self._replay.commands) + 1):
+            if position:
+                self._propose(self._replay.commands[position - 1])
+            if position == self._replay.restore_after:
+                self._restore()
+        self._settle()
+        for invariant in self._replay.invariants:
+            check_invariant(invariant, system.view)
+
+    def _settle(self) -> None:
+        self._system.run_until(lambda: self._system.has_ready_leader, "no leader is elected")
+        self._system.settle()
+
+    def _propose(self, command: bytes) -> None:
+        leader = self._system.cluster.leader
+        assert leader is not None, "a healthy cluster keeps its leader"
+        self._sent_count += 1
+        self._system.propose(leader.name, command, self._answers.append)
+        self._system.run_until(
+            lambda: len(self._answers) == self._sent_count, "a command is not answered"
+        )
+
+    def _restore(self) -> None:
+        """Restart a node from a new snapshot: a follower, if there is one."""
+        view = self._system.view
+        self._settle()
+        leader = view.leader
+        name = min(
+            view.nodes, key=lambda node: leader is not None and node.name == leader.name
+        ).name
+        self._restored_node = name
+        view.take_snapshot(name)
+        self._system.run_for(_SNAPSHOT_WAIT_US)
+        view.crash(name)
+        view.start(name)
+        self._settle()
+
+    def _to_finding(self, error: PropertyViolated) -> Finding:
+        count = self._sent_count
+        restored_after = None if self._restored_node is None else self._replay.restore_after
+        step = "the restore" if restored_after == count else f"command {count}"
+        return Finding(
+            rule=error.released_name,
+            what=f"after {step}, {error.explanation}",
+            commands=self._replay.commands[:count],
+            restored_after=restored_after,
+            sides=tuple(self._states()),
+            compares="states",
+            results=tuple(answer for answer in self._answers if isinstance(answer, bytes)),
+        )
+
+    def _states(self) -> Iterator[tuple[str, bytes]]:
+        """Yield the content of the node that has applied the most, and of the restored one."""
+        running = self._system.view.running
+        others = [node for node in running if node.name != self._restored_node]
+        with suppress(Exception):  # the machine may be the broken part
+            for node in sorted(others, key=lambda node: -node.last_applied)[:1]:
+                yield f"{node.name} holds", content_of(node.machine)
+            for node in running:
+                if node.name == self._restored_node:
+                    yield f"{node.name}, restored", content_of(node.machine)

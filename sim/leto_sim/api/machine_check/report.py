@@ -1,0 +1,152 @@
+"""The report of a broken machine: its commands, and the code of a test that repeats them."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import groupby
+from textwrap import indent
+from typing import Final
+
+import attrs
+from hypothesis.internal.reflection import get_pretty_function_description
+
+from leto_sim.api.machine_check.classes import as_bytes_factory, as_class_factory
+from leto_sim.api.machine_check.log_time import seeded_times
+from leto_sim.api.machine_check.reduction import Reduced
+from leto_sim.api.machine_check.replay import NODES, Replay
+from leto_sim.api.machine_check.trial import Finding
+from leto_sim.reports.notation import MachineNotation
+from leto_sim.reports.python_source import format_value
+from leto_sim.runs.invariants import Invariant
+from leto_sim.workloads.classes import AnyFactory
+from leto_sim.world.result import RunResult, Violation
+
+_CODE_COLUMNS: Final = 88
+_REPETITIONS_MAX: Final = 3  # more equal items are written as a product
+
+
+class MachineBroken(AssertionError):
+    """Raised if a state machine is not safe to replicate. The message shows how it failed.
+
+    Attributes:
+        finding: The failure, if a list of commands reveals it without a fault.
+        result: The failed run, if a simulated cluster revealed it.
+    """
+
+    def __init__(
+        self, message: str, *, finding: Finding | None = None, result: RunResult | None = None
+    ) -> None:
+        super().__init__(message)
+        self.finding = finding
+        self.result = result
+
+
+def name_of(machine: AnyFactory) -> str:
+    """Return the name of a machine for messages."""
+    return getattr(machine, "__name__", repr(machine))
+
+
+def notation_of(machine: AnyFactory) -> MachineNotation:
+    """Return the notation for the findings about a machine."""
+    return MachineNotation(as_bytes_factory(machine))
+
+
+def broken_in_trial(machine: AnyFactory, finding: Finding, *, watches_calls: bool) -> MachineBroken:
+    """Return the error for the finding of a trial, in which the time has advanced with seed 0."""
+    commands = finding.used_by or finding.commands
+    times_ms = seeded_times(0, commands)
+    replay = Replay(
+        machine=machine, commands=commands, times_ms=times_ms, watches_calls=watches_calls
+    )
+    return MachineBroken(_describe(replay, finding), finding=finding)
+
+
+def describe_reduced(violation: Violation, reduced: Reduced) -> str:
+    """Name the property that a run has violated, and show the commands that explain it."""
+    replay, finding = reduced.smallest.case, reduced.smallest.run
+    assert finding is not None, "shrinking keeps the failure"
+    return f"VIOLATED: {violation.title}\nThis needs no fault.\n\n{_describe(replay, finding)}"
+
+
+def _describe(replay: Replay, finding: Finding) -> str:
+    """Show a finding and its regression test, with the commands' times only if they matter."""
+    name, notation = name_of(replay.machine), notation_of(replay.machine)
+    if not _depends_on_time(replay, finding):
+        replay = attrs.evolve(replay, times_ms=())
+    text = attrs.evolve(finding, times_ms=replay.times_ms).render(name, notation)
+    arguments = [format_commands_argument(replay.machine, replay.commands)]
+    if replay.times_ms:
+        arguments.append(f"times_ms={_format_list(map(str, replay.times_ms))}")
+    if replay.invariants:
+        arguments.append(format_invariants_argument(replay.invariants))
+        if replay.nodes != NODES:
+            arguments.append(f"nodes={replay.nodes}")
+        if replay.restore_after is not None:
+            arguments.append(f"restore_after={replay.restore_after}")
+    elif not replay.watches_calls:
+        arguments.append("watches_calls=False")
+    return f"{text}\n\n{format_test('replay_commands', replay.machine, arguments)}"
+
+
+def _depends_on_time(replay: Replay, finding: Finding) -> bool:
+    """Return whether the commands give another report if `now_ms` does not advance."""
+    if as_class_factory(replay.machine) is None or not replay.commands:
+        return False
+    try:
+        other = attrs.evolve(replay, times_ms=()).run(in_other_processes=True)
+    except Exception:  # noqa: BLE001 - an invariant may assume that time passes
+        return True
+    notation = notation_of(replay.machine)
+    return other is None or other.render("", notation) != finding.render("", notation)
+
+
+def format_test(function: str, machine: AnyFactory, arguments: Sequence[str]) -> str:
+    """Return the code that calls a function of `leto_sim` with a machine and further arguments."""
+    machine_code, names, lines = format_object(machine), [function], []
+    if any("Invariant(" in argument for argument in arguments):
+        names.insert(0, "Invariant")
+    if any("calls." in argument for argument in arguments) and as_class_factory(machine):
+        names.append("encoded_calls")
+        lines.append(f"calls = encoded_calls({machine_code})")
+    lines.append(_enclose(f"{function}(", [machine_code, *arguments], ")"))
+    code = "\n".join([f"from leto_sim import {', '.join(sorted(names))}", *lines])
+    return f"as a test:\n{indent(code, '    ')}"
+
+
+def format_object(value: object) -> str:
+    """Return the name of a class or function, the source of a lambda, or else a `repr`."""
+    return get_pretty_function_description(value)
+
+
+def format_commands_argument(machine: AnyFactory, commands: Iterable[bytes]) -> str:
+    """Return the code of a list of commands. Those of a class are calls of the object `calls`."""
+    notation = notation_of(machine)
+    return _format_list(
+        repr(command) if (call := notation.call(command)) is None else f"calls.{call}"
+        for command in commands
+    )
+
+
+def format_invariants_argument(invariants: Iterable[Invariant]) -> str:
+    """Return the code of the keyword argument `invariants`."""
+    return "invariants=" + _format_list(
+        f"Invariant({format_value(each.name)}, {format_object(each.holds)}"
+        f"{'' if each.every == 1 else f', every={each.every}'})"
+        for each in invariants
+    )
+
+
+def _format_list(items: Iterable[str]) -> str:
+    return _enclose("[", list(_with_products(items)), "]")
+
+
+def _with_products(items: Iterable[str]) -> Iterator[str]:
+    for item, group in groupby(items):
+        count = len(list(group))
+        yield from [item] * count if count <= _REPETITIONS_MAX else [f"*[{item}] * {count}"]
+
+
+def _enclose(opening: str, items: Sequence[str], closing: str) -> str:
+    """Join items between brackets: on one line if they fit, and otherwise each on its own."""
+    line = f"{opening}{', '.join(items)}{closing}"
+    if len(line) <= _CODE_COLUMNS and "\n" not in line:
+        return line
+    return "\n".join([opening, *(indent(f"{item},", "    ") for item in items), closing])
