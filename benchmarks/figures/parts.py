@@ -29,7 +29,7 @@ DATABASE_CASES: Final = {
     "24 transactions, different pages": "24 writers, transactions on different pages",
     "24 transactions, one row": "24 writers, transactions on one row",
 }
-PEER_LIMIT_S: Final = 10  # of processor time, in which another tool must find a bug
+PEER_LIMIT_S: Final = 5  # of processor time, in which another tool must find a bug
 _BUGS_IN_TRIAL: Final = 3
 
 
