@@ -135,6 +135,7 @@ def test_a_local_read_needs_no_other_node(world, by):
     for machine in machines[:2]:
         machine.kill()
     if by == "settings":
+        assert OK == world.client(machines[2]).execute("SNAPSHOT")
         machines[2].kill()
         machines[2].settings = attrs.evolve(machines[2].settings, reads=ReadMode.LOCAL)
         machines[2].start()
@@ -145,8 +146,7 @@ def test_a_local_read_needs_no_other_node(world, by):
 
     client.send("GET a", "EXISTS a")
 
-    expected = [b"1", 1] if by == "connection" else [None, 0]
-    assert expected == client.received()  # a restarted node has applied nothing yet
+    assert [b"1", 1] == client.received()
 
 
 def test_readwrite_takes_readonly_back(world):
