@@ -1,12 +1,14 @@
 """Jobs on other machines vote only while they run, and hosts keep their votes."""
 
 import shutil
+from concurrent.futures import Future
 
 import pytest
 
 from leto.server.node_info import NodeInfo
 from leto_adapters.commands import recover, remove, send, status, upgrade
 from leto_adapters.database.node import visitors
+from leto_adapters.database.storage.machine import PageMachine
 from tests.leto_adapters.database.conftest import values, wait_for
 from tests.support.database_processes import info_of
 
@@ -25,7 +27,8 @@ def site(new_cluster, monkeypatch):
     site.settings["peers"] = site.addresses[:JOB]
     site.start(0, 1, 2).connect(0).execute("create table t as select 7 v")
     assert values(site.connect(1)) == values(site.connect(2))
-    return site
+    yield site
+    site.stop(JOB)  # while it still has a majority
 
 
 def name_of(site, machine):
@@ -89,6 +92,24 @@ def test_a_visitor_votes_again_whenever_it_runs_even_with_an_empty_directory(sit
     wait_for_role(site, VOTER)
     site.stop(JOB)
     wait_for_role(site, AWAY)
+
+
+def test_a_job_that_ends_before_it_has_the_database_leaves_no_vote(site, monkeypatch):
+    def stall_the_job(machine, prepare=PageMachine.prepare_to_write):
+        is_job = machine.visible.file.is_relative_to(site.directories[JOB])
+        return Future() if is_job else prepare(machine)
+
+    with monkeypatch.context() as patches:
+        patches.setattr(visitors, "_REPLY_TIMEOUT_S", 30)
+        patches.setattr(PageMachine, "prepare_to_write", stall_the_job)
+        site.start(JOB)
+        wait_for(lambda: "member3" in info_of(site.addresses[0]))
+        site.stop(JOB)
+    wait_for_role(site, AWAY)
+
+    site.start(JOB)
+
+    wait_for_role(site, VOTER)
 
 
 def test_a_visitor_that_leads_gives_up_its_vote(site):

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from leto.raft.configuration import Configuration
 from leto.resp import Request
 from leto.server.admin.condition import Condition
 from leto.server.admin.embedder import Embedder
@@ -30,7 +31,7 @@ class ServiceProxy:
             may_grow=self._may_grow,
             leader_handlers={
                 write_lock.COMMAND: self._on_lock_request,
-                visitors.COMMAND: partial(visitors.answer_is_peer, settings),
+                visitors.COMMAND: partial(self._on_visitor_request, settings),
             },
         )
 
@@ -46,6 +47,13 @@ class ServiceProxy:
 
     def _may_grow(self, request: Request) -> bool:
         return self.service is None or self.service.reserve.may_grow(request)
+
+    def _on_visitor_request(
+        self, settings: NodeSettings, request: Request, on_reply: write_lock.ReplyCallback
+    ) -> None:
+        # A leader admits nodes before it serves, and must tell its peers from visitors even then.
+        configuration = self.service.node.status.configuration if self.service else Configuration()
+        on_reply(visitors.answer(request, settings.peers, configuration))
 
     def _on_lock_request(self, request: Request, on_reply: write_lock.ReplyCallback) -> None:
         if self.service is None:

@@ -9,9 +9,9 @@ A learner of the database that has priority 0 is not expected to run. Every rele
 so it needs no command level.
 
 Invariants:
-    1. A node's directory shows that it is a visitor before the node gives up its vote, and until it
-       has that back. Older releases leave the file alone.
-    2. A node gives up its vote only if it sees three other voters, or members about to be ones.
+    1. A node that has given up its vote has the state `NEW` or `VISITOR` in its directory, until it
+       has the vote back. Older releases leave that file alone.
+    2. A node gives up its vote only if there are three other voters, or members about to be ones.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
-from leto.raft.configuration import Member, MemberRole
+from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.addresses import parse_address
 from leto.server.log.cluster_view import VISITOR_PRIORITY, is_marked_as_visitor
@@ -31,18 +31,23 @@ from leto.wire import NO_CLUSTER
 from leto_adapters import logs
 from leto_adapters.database.node.preparation import has_log
 from leto_adapters.database.node.settings import NodeSettings
-from leto_adapters.database.node.write_lock import ReplyCallback, send_to_leader
+from leto_adapters.database.node.write_lock import send_to_leader
 from leto_adapters.replicated.hooks import MachineHooks
 from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.stored_files.atomic import replace_file
 
-COMMAND: Final = b"ISPEER"
-"""The question whether the leader's `peers` list an address. Older leaders reply with an error."""
+COMMAND: Final = b"VISITOR"
+"""The question how the leader sees an address and a name. Older leaders reply with an error."""
+
+_LISTED: Final = b"listed"  # in the leader's `peers`
+_NEEDED: Final = b"needed"  # the other voters are too few
+_MAY_LEAVE: Final = b"may-leave"
 
 _STATE_FILE: Final = "joined-as"
 _OTHER_VOTERS_MIN: Final = 3  # fewer could not lose a host
 _DEFAULT_PRIORITY: Final = 1
 _EXIT_TIMEOUT_S: Final = 1.5
+_ARRIVAL_TIMEOUT_S: Final = 0.25  # after this, a new node that is stopping asks the leader instead
 _REPLY_TIMEOUT_S: Final = 0.5
 _RETRY_S: Final = 0.1
 _POLL_S: Final = 0.02
@@ -64,9 +69,17 @@ def read_state(directory: Path) -> State:
         return State.HOST
 
 
-def answer_is_peer(settings: NodeSettings, request: Request, on_reply: ReplyCallback) -> None:
-    """Serve `COMMAND` at the leader."""
-    on_reply(int(_is_listed(request[1].decode(errors="replace"), settings.peers)))
+def answer(request: Request, peers: Iterable[str], configuration: Configuration) -> Reply:
+    """Return the reply to `COMMAND` of a leader with these peers."""
+    address, name = (word.decode(errors="replace") for word in request[1:3])
+    if _is_listed(address, peers):
+        return _LISTED
+    return _MAY_LEAVE if _has_enough_voters_without(name, configuration) else _NEEDED
+
+
+def _has_enough_voters_without(name: str, configuration: Configuration) -> bool:
+    others = [each for each in configuration.members if each.name != name]
+    return sum(each.role is not MemberRole.LEARNER for each in others) >= _OTHER_VOTERS_MIN
 
 
 def _is_listed(address: str, peers: Iterable[str]) -> bool:
@@ -117,11 +130,11 @@ class OwnVote:
             return
         try:
             member = await self._catch_up()
-            if self._state is State.NEW:
+            if self._is_new:
                 self._record(State.VISITOR if self._is_new_visitor(member) else State.HOST)
             if self._state is State.VISITOR:
                 await self._restore_vote(member)
-                if not self._may_visit or await self._send(COMMAND, self._address.encode()) == 1:
+                if not self._may_visit or await self._ask_leader() == _LISTED:
                     self._record(State.HOST)
                 else:
                     logs.log(LogLevel.INFO, "this node is a visitor, and votes only while it runs")
@@ -163,7 +176,15 @@ class OwnVote:
         return view is not None and view.identity.cluster_id != NO_CLUSTER
 
     async def _depart(self, arrival: asyncio.Task[None]) -> None:
-        await arrival  # so that its requests cannot overtake those below
+        while not arrival.done():  # its requests must not overtake those below
+            await asyncio.wait([arrival], timeout=_ARRIVAL_TIMEOUT_S)
+            must_ask = self._may_visit and self._is_new
+            if must_ask and await self._ask_leader() == _MAY_LEAVE and self._is_new:
+                # It is still fetching the database. At its next start, it finds itself marked.
+                arrival.cancel()
+                await self._change(b"PRIORITY", b"%d" % VISITOR_PRIORITY)
+                await self._change(b"ROLE", b"LEARNER")
+                return
         if self._state is State.VISITOR and self._has_enough_other_voters:
             await self._change(b"ROLE", b"LEARNER")
             await self._change(b"PRIORITY", b"%d" % VISITOR_PRIORITY)
@@ -186,9 +207,11 @@ class OwnVote:
 
     @property
     def _has_enough_other_voters(self) -> bool:
-        status = self._node.status
-        others = [each for each in status.configuration.members if each.node_id != status.node_id]
-        return sum(each.role is not MemberRole.LEARNER for each in others) >= _OTHER_VOTERS_MIN
+        return _has_enough_voters_without(self._node.name, self._node.status.configuration)
+
+    @property
+    def _is_new(self) -> bool:
+        return self._state is State.NEW
 
     def _record(self, state: State) -> None:
         file = self._settings.directory / _STATE_FILE
@@ -208,6 +231,9 @@ class OwnVote:
             if reply is not None and not isinstance(reply, ErrorReply):
                 return
             await asyncio.sleep(_RETRY_S)
+
+    async def _ask_leader(self) -> Reply:
+        return await self._send(COMMAND, self._address.encode(), self._node.name.encode())
 
     async def _send(self, *request: bytes) -> Reply:
         """Return the leader's reply to a request, or None if that does not come soon."""
