@@ -103,13 +103,15 @@ def _run_in_fork(item: pytest.Function, directory: JobDirectory, show: ShowProgr
         os.setsid()
         do_job_and_exit(item, directory)
 
+    exit_codes: list[int] = []
+
     def has_exited() -> bool:
         time.sleep(_POLL_INTERVAL_S)
         ended, status = os.waitpid(pid, os.WNOHANG)
-        exit_codes.extend([os.waitstatus_to_exitcode(status)] if ended else [])
+        if ended:
+            exit_codes.append(os.waitstatus_to_exitcode(status))
         return bool(ended)
 
-    exit_codes: list[int] = []
     try:
         _wait(has_exited, directory, show, containment.REAL_LIMIT_S + _MARGIN_S)
     finally:

@@ -35,6 +35,7 @@ class Failure:
         first_stalls: The same, before shrinking.
         signature: A text that is equal for equal failures.
         run_number: How many runs of the search came before the first one that failed.
+        is_replayed: Whether its own process could repeat it for the report.
         report: pytest's report of the test, as plain data.
     """
 
@@ -44,6 +45,7 @@ class Failure:
     signature: str
     description: str
     run_number: int
+    is_replayed: bool
     report: dict[str, Any]
 
 

@@ -81,7 +81,8 @@ class _OrdinaryRun:
         def on_first_call(frame: FrameType, event: Any, argument: object) -> None:  # noqa: ANN401
             sys.setprofile(previous)
             self.has_thread = True
-            self.is_simulation |= frame.f_globals.get("__name__") == "leto_sim.hosts.threads"
+            body = threading.current_thread().run
+            self.is_simulation |= getattr(body, "__module__", "") == "leto_sim.hosts.threads"
             if previous is not None:
                 previous(frame, event, argument)
 
@@ -227,8 +228,8 @@ def _search(run: Callable[[Job], Result], job: Job) -> Result:
         is_same = again.failure is not None and again.failure.signature == failure.signature
         return again if is_same else None
 
-    if repeat(failure):
-        return result
+    if confirmed := repeat(failure):
+        return result if failure.is_replayed else confirmed
     # The first failure may have left something behind that has misled the shrinking.
     unshrunk = attrs.evolve(failure, stalls=failure.first_stalls)
     if unshrunk != failure and (confirmed := repeat(unshrunk)):

@@ -32,6 +32,7 @@ from leto_sim.races.repetition import Repetition
 from leto_sim.races.world import RaceWorld, TooMuchWork
 from leto_sim.reports.text import format_commands, pluralize
 from leto_sim.search.interface import Outcome
+from leto_sim.search.report import NOT_REPEATABLE
 
 _WORK_MAX: Final = 500_000  # of the seeds by default; the holds add up to as much again
 _PYTEST_WORK: Final = 10_000  # in each run
@@ -198,6 +199,7 @@ class _Search(ProgramTest):
             signature=repr(failed.signature),
             description=_first_line(failed.error),
             run_number=self._passed_count,
+            is_replayed=NOT_REPEATABLE not in "".join(getattr(failed.error, "__notes__", ())),
             report=config.hook.pytest_report_to_serializable(config=config, report=report),
         )
 

@@ -22,6 +22,7 @@ from leto_sim.hosts import HostWorld
 from leto_sim.hosts.process import current_process
 
 RUN_NUMBERS = count()
+IN_USE = []
 
 
 class Counter:
@@ -93,6 +94,20 @@ class Case(unittest.TestCase):
         with self.subTest():
             twice(self.counter.add)
             assert 2 == self.counter.total
+
+
+def test_race_that_leaves_a_global_behind(counter):
+    assert not IN_USE
+    IN_USE.append(counter)
+    twice(counter.add)
+    assert 2 == counter.total
+    IN_USE.clear()
+
+
+def test_race_that_relies_on_the_start_of_a_thread():
+    seen = []
+    threading.Thread(target=seen.append, args=[1]).start()
+    assert seen or not is_simulated()
 
 
 def test_race_that_deadlocks():

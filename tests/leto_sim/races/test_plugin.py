@@ -60,7 +60,7 @@ def test_an_unchanged_suite_gets_its_verdicts_and_a_summary(tmp_path):
     cases = ET.parse(tmp_path / "x.xml").iter("testcase")
     assert sorted(expected) == sorted(verdicts_in(output))
     assert sorted(NAMES) == sorted(case.get("name").partition("[")[0] for case in cases)
-    assert "14 searched (5 with a race), 1 without a thread, 8 could not be searched" in output
+    assert "16 searched (7 with a race), 1 without a thread, 8 could not be searched" in output
     assert "in the simulator, it uses another process" == reasons["subprocess"]
     assert "the process of its search has ended with the signal 9" == reasons["crash"]
     assert "one run takes too long" == reasons["endless_loop"]
@@ -71,6 +71,8 @@ def test_an_unchanged_suite_gets_its_verdicts_and_a_summary(tmp_path):
     assert "when it is repeated, it fails with FileExistsError" in reasons["second_run"]
     assert "IndexError: pop from empty list" in output.partition("notices of the simulator")[2]
     assert "That is a bug, unless the program may rely" in output
+    assert "stalled     a thread that is started at test_it.py" in output
+    assert "behaved differently" not in output
     assert "8 runs passed" in output
     assert re.search(r"holds +at \d+ of \d+ points", output)
 
