@@ -3,7 +3,7 @@
 import pytest
 
 from leto_sim import faults
-from leto_sim.levels import level_named
+from leto_sim.levels import level_named, run_seed
 from leto_sim.runs.limits import is_compiled, replaced_constants
 from leto_sim.runs.walk_scenario import Limit, WalkScenario
 from leto_sim.systems.servers.load_walk.limits import WORK_PER_STEP
@@ -46,3 +46,14 @@ def test_an_outage_without_an_impaired_node_is_reported(start_walk):
 
     with pytest.raises(PropertyViolated, match="has waited for"):
         walk.system.run_for(5 * SECOND)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", [95, 159], ids=["stalled disk", "slow processor"])
+def test_a_shard_keeps_its_rate_beside_a_sick_one(seed):
+    level = level_named("load-walk")
+    assert ["sicken_shard"] == [step.action for step in level.draw(seed).plan]
+
+    result = run_seed(level, seed, nodes=None, events_max=10_000)
+
+    assert result.violation is None
