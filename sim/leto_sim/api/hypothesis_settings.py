@@ -9,18 +9,21 @@
 module uses internals, and changes the objects that run the calling test.
 """
 
+import os
 import sys
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Generator
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from random import Random
 from traceback import walk_stack
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 if TYPE_CHECKING:
     from hypothesis import Phase
     from hypothesis.strategies import SearchStrategy
 
 ExampleT = TypeVar("ExampleT")
+_PACKAGES: Final = ("leto", "leto_sim", "leto_adapters")
 
 # ruff: noqa: PLC0415 - a simulation outside of Hypothesis should not have to import it
 
@@ -75,5 +78,27 @@ def search(
         suppress_health_check=list(HealthCheck),
     )
     # The check for nested tests reads the current settings, and not those that `find` gets.
-    with local_settings(chosen), suppress(NoSuchExample, Flaky):
+    with local_settings(chosen), _without_constants_of_leto(), suppress(NoSuchExample, Flaky):
         find(strategy, fails, settings=chosen, random=None if seed is None else Random(seed))
+
+
+@contextmanager
+def _without_constants_of_leto() -> Generator[None]:
+    """Keep Hypothesis from taking an editable installation of Leto for the user's code.
+
+    It parses that code for constants to draw. That takes seconds in a new checkout, and the
+    examples would depend on the parts of the simulator that are loaded.
+    """
+    from unittest.mock import patch
+
+    from hypothesis.internal.conjecture import providers
+
+    is_local: Any = getattr(providers, "is_local_module_file", None)  # older versions lack it
+    files = [getattr(sys.modules.get(name), "__file__", None) for name in _PACKAGES]
+    folders = tuple(f"{Path(file).parent}{os.sep}" for file in files if file)
+
+    def is_users_file(file: str) -> object:
+        return not str(file).startswith(folders) and is_local(file)
+
+    with patch.object(providers, "is_local_module_file", is_users_file, create=True):
+        yield
