@@ -23,7 +23,12 @@ from benchmarks.support.report import parser, run, seconds, table
 
 WITHIN_S = 3_600
 WORKER = Path(__file__).with_name("failures_worker.py")
-TESTS = ("broken invariant", "ClusterStateMachine", "passing check_machine")
+TESTS = (
+    "broken invariant",
+    "ClusterStateMachine",
+    "passing check_machine",
+    "passing with an invariant",
+)
 FILL_CACHES = (
     "import failures_worker as w; w.check_machine(w.Bank, examples=10, seeds=[0], events=50)"
 )

@@ -86,7 +86,8 @@ MONEY = [Invariant("money is conserved", money_is_conserved)]
 TESTS = {
     "broken invariant": (lambda: check_machine(MintingBank, invariants=MONEY), MONEY[0].name),
     "ClusterStateMachine": (lambda: RetriedDeposits.TestCase().runTest(), "twice"),
-    "passing check_machine": (lambda: check_machine(Bank, invariants=MONEY), None),
+    "passing check_machine": (lambda: check_machine(Bank), None),
+    "passing with an invariant": (lambda: check_machine(Bank, invariants=MONEY), None),
 }
 
 

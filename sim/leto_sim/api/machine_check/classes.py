@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache, partial, wraps
 from itertools import takewhile
-from operator import mul
 from typing import Any, Final, TypeAlias, cast, get_args, get_origin
 
 from hypothesis import strategies as st
@@ -26,17 +25,29 @@ from leto_sim.workloads.random_calls import draw_valid_values
 Factory: TypeAlias = Callable[[], StateMachine]
 ClassFactory: TypeAlias = Callable[[], Machine]
 
-# `st.text` first builds tables of all characters, which takes seconds in each new checkout.
-_CHARACTERS: Final = st.one_of(
-    st.integers(ord("a"), ord("z")),
-    st.integers(0, 0x7F),
-    st.integers(0x80, 0xD7FF),
-    st.integers(0xE000, sys.maxunicode),  # after the surrogates
-).map(chr)
-_TEXTS: Final = st.lists(_CHARACTERS).map("".join)
-_SHORT_TEXTS: Final = st.builds(
-    mul, st.lists(_CHARACTERS, max_size=3).map("".join), st.sampled_from((1,) * 15 + (8,))
+# Letters, ASCII, and the characters before and after the surrogates are equally likely.
+_CODE_POINTS: Final = (
+    *(range(ord("a"), ord("z") + 1), range(0x80)),
+    *(range(0x80, 0xD800), range(0xE000, sys.maxunicode + 1)),
 )
+_LONG_TEXT_FACTOR: Final = 8
+
+
+def _to_character(number: int) -> str:
+    position, kind = divmod(number, len(_CODE_POINTS))
+    return chr(_CODE_POINTS[kind][position % len(_CODE_POINTS[kind])])
+
+
+def _to_short_text(numbers: Sequence[int]) -> str:
+    """Return a character for each number. One text in 17 is repeated, to make it long."""
+    is_long = sum(numbers) % 17 == 16  # noqa: PLR2004 - explained above
+    return "".join(map(_to_character, numbers)) * (_LONG_TEXT_FACTOR if is_long else 1)
+
+
+# `st.text` first builds tables of all characters, which takes seconds in each new checkout.
+_NUMBERS: Final = st.integers(0, len(_CODE_POINTS) * sys.maxunicode)
+_TEXTS: Final = st.lists(_NUMBERS.map(_to_character)).map("".join)
+_SHORT_TEXTS: Final = st.lists(_NUMBERS, max_size=3).map(_to_short_text)
 _LETTERS: Final = "abc"
 # Small domains make it likely that different calls use the same values.
 _SMALL_DOMAINS: Final[Mapping[object, SearchStrategy[object]]] = {
@@ -129,7 +140,10 @@ def _command_call_strategy(table: CommandTable, name: str) -> SearchStrategy[byt
         except NotPlain:  # such as NaN inside a tuple
             return None
 
-    calls = st.fixed_dictionaries(arguments, optional=optional).map(encode_call)
+    by_name = st.fixed_dictionaries(arguments, optional=optional)
+    if not optional:  # this is faster, because Hypothesis does not shuffle a tuple
+        by_name = st.tuples(*arguments.values()).map(partial(zip, arguments)).map(dict)
+    calls = by_name.map(encode_call)
     return cast("SearchStrategy[bytes]", calls.filter(lambda call: call is not None))
 
 

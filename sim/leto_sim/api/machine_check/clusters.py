@@ -1,10 +1,13 @@
 """The simulated clusters of `check_machine`, and the report of one that fails."""
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from random import Random
 from typing import Final, TypeAlias
 
 import attrs
+from hypothesis import strategies as st
+from hypothesis.errors import Unsatisfiable
 from hypothesis.strategies import SearchStrategy
 
 from leto_sim.api.hypothesis_settings import search
@@ -23,9 +26,9 @@ from leto_sim.workloads.classes import AnyFactory
 _NODES: Final = (3, 5)
 _COMMANDS_BUDGET: Final = Budget(attempts_max=200)
 _FAULTS_BUDGET: Final = Budget(attempts_max=40)  # each attempt is a whole run
-_DRAWN_COMMANDS_MIN: Final = 100  # about as many as a cluster of the default size applies
-_DRAWN_COMMANDS_MAX: Final = 1_000
-_EVENTS_PER_COMMAND: Final = 20
+# By seed. Few commands often touch the same data, and many make the state large.
+_DRAWN_COMMANDS: Final = (100, 100, 100, 500)
+_BATCH_SIZE: Final = 10
 
 Commands: TypeAlias = SearchStrategy[bytes] | Sequence[bytes] | Callable[[Random], bytes]
 """A source of commands: a sequence, a function that draws one, or a Hypothesis strategy."""
@@ -72,13 +75,18 @@ class Clusters:
             return commands
         drawn: dict[bytes, None] = {}
 
-        def record(command: bytes) -> bool:
-            check_commands([command])
-            drawn[command] = None
+        def record(batch: Sequence[bytes]) -> bool:
+            check_commands(batch)
+            drawn.update(dict.fromkeys(batch))
             return False
 
-        count = max(self.events // _EVENTS_PER_COMMAND, _DRAWN_COMMANDS_MIN)
-        search(commands, record, min(count, _DRAWN_COMMANDS_MAX), seed)
+        count = _DRAWN_COMMANDS[seed % len(_DRAWN_COMMANDS)]
+        # An example costs more than a draw. But a batch of large or rare commands may not succeed.
+        for batch_size in (_BATCH_SIZE, 1):
+            with suppress(Unsatisfiable):
+                search(st.tuples(*[commands] * batch_size), record, count // batch_size, seed)
+            if len(drawn) >= _BATCH_SIZE:
+                break
         return list(drawn)
 
     def arguments_for(self, run: SimulatedResult) -> list[str]:

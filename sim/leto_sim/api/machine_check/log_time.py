@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Final
 
 from leto.replicated import Machine
-from leto.replicated.encoding import from_bytes, to_bytes
+from leto.replicated.encoding import from_bytes
 from leto.replicated.machine import context_of
 from leto_sim.workloads.classes import ClassAdapter, Outcomes
 
@@ -66,6 +66,8 @@ class TimedAdapter(ClassAdapter):
     ) -> None:
         super().__init__(machine, outcomes)
         self._log_time = log_time
+        if not hasattr(machine, "state_digest"):  # `__getattr__` is slow to find that out each time
+            self.state_digest = None
         context_of(machine).now_ms = self._log_time.now_ms
 
     def apply(self, command: bytes) -> bytes:
@@ -73,7 +75,7 @@ class TimedAdapter(ClassAdapter):
         return super().apply(command)
 
     def snapshot_lines(self) -> Iterable[bytes]:
-        time_line = to_bytes(["now_ms", self._log_time.now_ms, self._log_time.seed])
+        time_line = b'["now_ms",%d,%d]' % (self._log_time.now_ms, self._log_time.seed)
         return chain(self._field_lines(), [time_line])
 
     def restore_lines(self, lines: Iterable[bytes]) -> None:
