@@ -25,7 +25,7 @@ from leto.kv.commands.categories import CATEGORIES, categories_of
 from leto.kv.commands.options import option_arg_counts
 from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.commands.table import FORMER_NAMES, Command, command_for, find_command
-from leto.kv.requests.classify import session_inner_request
+from leto.kv.requests.classify import SESSION_PREFIX_LENGTH, skip_sessions
 from leto.kv.storage.databases import USERS_DB, Databases
 from leto.levels import (
     CONTROL_COMMANDS_LEVEL,
@@ -306,8 +306,8 @@ class User:
         change, because it is part of a log entry, or one that repeats an earlier check, may go
         without a `budget`.
         """
-        if command.name == "session" and (inner_request := session_inner_request(request)):
-            denial = self.check(inner_request, budget)
+        if command.name == "session" and (inner_start := skip_sessions(request)):
+            denial = self._check_inside_session(request, inner_start, budget)
             if denial is not None:
                 return denial
         denials: list[Denial] = []
@@ -319,6 +319,16 @@ class User:
         if budget is not None and budget.is_exhausted:
             return Denial("length", b"")
         return max(denials, key=lambda candidate: _DENIAL_PRIORITY.index(candidate.reason))
+
+    def _check_inside_session(
+        self, request: Request, inner_start: int, budget: MatchBudget | None
+    ) -> Denial | None:
+        """Check the innermost command, and then any further SESSION around it, from the inside."""
+        denial, start = self.check(request[inner_start:], budget), inner_start
+        while denial is None and start > SESSION_PREFIX_LENGTH:
+            denial = self.check(request[start - SESSION_PREFIX_LENGTH : start], budget)
+            start -= SESSION_PREFIX_LENGTH
+        return denial
 
     def check(self, request: Request, budget: MatchBudget | None = None) -> Denial | None:
         """Look up a request's command and call `check_command`. Return None if it is invalid."""

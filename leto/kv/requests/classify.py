@@ -1,13 +1,19 @@
 """Properties of a request that the server needs before it appends the request to the log.
 
 These functions also look inside requests that wrap another one, such as SESSION PERFORM.
+
+A server rejects a SESSION around another SESSION, FORWARDED or an unknown command. But release 0.8
+logs such a request, and a script in an old log may call one. Its slot, its command level, its ACL
+check, `runs_script` and `may_grow` then decide which error it gets, and whether its transaction
+runs, so those must keep their results. They find the innermost command by its index, because a
+client chooses the depth.
 """
 
 from typing import Final
 
 from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.commands.table import command_for, find_command
-from leto.kv.requests.envelope import WATCH, split_database, unwrap_envelope
+from leto.kv.requests.envelope import WATCH, skip_envelope, split_database, unwrap_envelope
 from leto.kv.requests.transactions import TRANSACTION, decode_requests
 from leto.resp import ErrorReply, Request
 
@@ -32,6 +38,30 @@ def session_inner_request(request: Request) -> Request:
     command = find_command(request[SESSION_PREFIX_LENGTH])
     is_executable = command is not None and command.group != "session"
     return request[SESSION_PREFIX_LENGTH:] if is_executable else ()
+
+
+def is_session_perform(request: Request, start: int) -> bool:
+    """Return whether the words from `start` on are a SESSION PERFORM that wraps something."""
+    return _is_session_prefix(request, start) and request[start + 1].upper() == b"PERFORM"
+
+
+def skip_session_performs(request: Request, start: int) -> int:
+    """Return the index after all prefixes of SESSION PERFORM at `start`."""
+    while is_session_perform(request, start):
+        start += SESSION_PREFIX_LENGTH
+    return start
+
+
+def skip_sessions(request: Request) -> int:
+    """Return the index after all leading prefixes of SESSION, whatever their subcommands are."""
+    start = 0
+    while _is_session_prefix(request, start):
+        start += SESSION_PREFIX_LENGTH
+    return start
+
+
+def _is_session_prefix(request: Request, start: int) -> bool:
+    return len(request) > start + SESSION_PREFIX_LENGTH and request[start].upper() == b"SESSION"
 
 
 def session_routing_key(request: Request) -> bytes | None:
@@ -66,8 +96,8 @@ def runs_script(request: Request) -> bool:
     if command is None:
         return False
     if command.name == "session":
-        inner_request = session_inner_request(request)
-        return bool(inner_request) and runs_script(inner_request)
+        start = skip_sessions(request)
+        return start > 0 and runs_script(request[start:])
     return command.group == "scripting" and command.accepts_arg_count(len(request))
 
 
@@ -97,6 +127,9 @@ def may_grow(request: Request) -> bool:
         return False
     if command.subcommands:
         command = command.subcommand_of(request)
-        if command.name == "session|perform" and (inner_request := session_inner_request(request)):
-            return may_grow(inner_request)
+        if command.name == "session|perform" and len(request) > SESSION_PREFIX_LENGTH:
+            start = 0
+            while is_session_perform(request, start):
+                start = skip_envelope(request, start + SESSION_PREFIX_LENGTH)
+            return start < len(request) and may_grow(request[start:])
     return "denyoom" in command.flags

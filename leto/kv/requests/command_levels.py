@@ -2,7 +2,7 @@
 
 from leto.kv.commands.table import command_for
 from leto.kv.generic.dumps import level_of_dump
-from leto.kv.requests.classify import session_inner_request
+from leto.kv.requests.classify import skip_session_performs
 from leto.kv.requests.envelope import AS_USER, unwrap_envelope
 from leto.levels import CONTROL_COMMANDS_LEVEL
 from leto.resp import ErrorReply, Request
@@ -20,8 +20,8 @@ def required_command_level(request: Request) -> int:
         return 1
     subcommand = command.subcommand_of(request)
     match subcommand.name, request:
-        case "session|perform", _ if inner_request := session_inner_request(request):
-            return required_command_level(inner_request)
+        case "session|perform", _ if start := skip_session_performs(request, 0):
+            return required_command_level(request[start:])
         case ("restore", (_, _, _, dump, *_)) | ("function|restore", (_, _, dump, *_)):
             return max(command.level, level_of_dump(dump))
     if subcommand.option_levels is not None:

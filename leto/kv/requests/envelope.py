@@ -71,6 +71,13 @@ def unwrap_envelope(request: Request) -> Request:
     return request
 
 
+def skip_envelope(request: Request, start: int) -> int:
+    """Return the index after the prefixes at `start`. It may be beyond the end of the request."""
+    while start < len(request) and request[start] in _ENVELOPE_PREFIXES:
+        start += 2
+    return start
+
+
 def username_in_envelope(request: Request) -> bytes | None:
     """Return the user that `AS` names, or None if the request has no `AS`."""
     while request[0] in _ENVELOPE_PREFIXES:

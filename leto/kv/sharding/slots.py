@@ -12,8 +12,13 @@ from typing import Final
 
 from leto.kv.commands.request_keys import keys_with_access
 from leto.kv.commands.table import Command, command_for
-from leto.kv.requests.classify import session_inner_request, session_routing_key
-from leto.kv.requests.envelope import WATCH, unwrap_envelope
+from leto.kv.requests.classify import (
+    SESSION_PREFIX_LENGTH,
+    is_session_perform,
+    session_inner_request,
+    session_routing_key,
+)
+from leto.kv.requests.envelope import FORWARDED, WATCH, skip_envelope, unwrap_envelope
 from leto.kv.requests.transactions import TRANSACTION, decode_request_chunks, decode_requests
 from leto.resp import Request, parse_integer
 from leto.sessions.epochs import NUMBER_BITS
@@ -133,8 +138,16 @@ def _slot_of_keys(command: Command, request: Request) -> int:
 def _slot_of_session(request: Request) -> int:
     """Return the slot of SESSION PERFORM's inner command, or of the key in `FOR key`.
 
-    Return `NO_SLOT` if the request has neither.
+    Return `NO_SLOT` if the request has neither. A command behind FORWARDED is never executed, but
+    has a slot in the entries of release 0.8: see `leto.kv.requests.classify`.
     """
+    start = 0
+    while (
+        is_session_perform(request, start) and request[start + SESSION_PREFIX_LENGTH] == FORWARDED
+    ):
+        start = skip_envelope(request, start + SESSION_PREFIX_LENGTH)
+    if start > 0:
+        return slot_of_request(request[start:]) if start < len(request) else NO_SLOT
     if request[1].upper() == b"PERFORM":
         inner_request = session_inner_request(request)
         is_valid = bool(inner_request) and isinstance(command_for(inner_request), Command)
