@@ -4,7 +4,9 @@ The first bytes of a connection show which protocol it uses. All of its data the
 endpoint for that protocol.
 
 Until then, the connection is *silent*, and the limits for peers and clients do not cover it. So a
-connection is silent for at most the time of a handshake, and only a few are silent at once.
+connection is silent for at most the time of a handshake, and only a few stay silent for longer than
+a grace period. That period is needed because a node accepts a whole burst of connections before it
+reads from any of them.
 """
 
 from collections.abc import Callable
@@ -17,7 +19,9 @@ from leto.wire import FRAME_MAGIC
 
 Acceptor: TypeAlias = Callable[[ConnectionAccepted], Endpoint]
 
-SILENT_CONNECTIONS_MAX: Final = 32
+NEW_CONNECTIONS_MAX: Final = 256  # all silent connections, also those in their grace period
+SILENT_CONNECTIONS_MAX: Final = 32  # above this number, one is given up after its grace period
+_GRACE_US: Final = 500_000
 
 
 class SharedPort:
@@ -43,12 +47,14 @@ class SharedPort:
 
     def accept(self, accepted: ConnectionAccepted) -> Endpoint:
         """Return the endpoint for a new connection."""
-        if len(self._silent) >= SILENT_CONNECTIONS_MAX:
+        if len(self._silent) >= NEW_CONNECTIONS_MAX:
             self._stop_waiting(next(iter(self._silent)))
         connection = accepted.connection
         sniffer = self._silent[connection] = ProtocolSniffer(accepted, self)
         timeout_us = self._host.settings.limits.handshake_within_us
         self._host.timers.call_in(timeout_us, lambda: self._stop_waiting(connection))
+        if len(self._silent) > SILENT_CONNECTIONS_MAX:
+            self._host.timers.call_in(_GRACE_US, lambda: self._end_grace_period(connection))
         return sniffer
 
     def create_endpoint(self, accepted: ConnectionAccepted, first_bytes: bytes) -> Endpoint:
@@ -60,6 +66,11 @@ class SharedPort:
     def forget(self, connection: ConnectionId) -> None:
         """Stop counting a connection as silent."""
         self._silent.pop(connection, None)
+
+    def _end_grace_period(self, connection: ConnectionId) -> None:
+        """Give up the oldest connections while there are too many, but none after this one."""
+        while connection in self._silent and len(self._silent) > SILENT_CONNECTIONS_MAX:
+            self._stop_waiting(next(iter(self._silent)))
 
     def _stop_waiting(self, connection: ConnectionId) -> None:
         sniffer = self._silent.pop(connection, None)

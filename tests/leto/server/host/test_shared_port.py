@@ -1,12 +1,13 @@
 import pytest
 
 from leto.resp import PONG
-from leto.server.host.shared_port import SILENT_CONNECTIONS_MAX
+from leto.server.host.shared_port import NEW_CONNECTIONS_MAX, SILENT_CONNECTIONS_MAX
 from leto.server.world import Port
 from leto.wire import FRAME_MAGIC
 from tests.leto.server.program.test_program import founded
 
 HANDSHAKE_MS = 2_000
+GRACE_MS = 500
 
 
 @pytest.fixture
@@ -58,16 +59,26 @@ def test_an_embedded_node_closes_a_silent_connection(world, machine, sent):
 
 
 def test_silent_connections_are_few_and_keep_nobody_out(world, machine):
-    silent = [world.client(machine, Port.PEER) for _ in range(3 * SILENT_CONNECTIONS_MAX)]
+    silent = [world.client(machine, Port.PEER) for _ in range(NEW_CONNECTIONS_MAX + 10)]
 
-    assert SILENT_CONNECTIONS_MAX == sum(not client.is_closed for client in silent)
+    assert NEW_CONNECTIONS_MAX == sum(not client.is_closed for client in silent)
     assert PONG == world.client(machine, Port.PEER).execute("PING")
+    world.run(GRACE_MS + 100)
+    assert SILENT_CONNECTIONS_MAX == sum(not client.is_closed for client in silent)
+
+
+def test_clients_that_connect_at_once_are_all_served(world, machine):
+    # A node accepts all waiting connections before it reads from any of them.
+    clients = [world.client(machine, Port.PEER) for _ in range(3 * SILENT_CONNECTIONS_MAX)]
+
+    assert not any(client.is_closed for client in clients)
+    assert [PONG] * len(clients) == [client.execute("PING") for client in clients]
 
 
 def test_connections_that_have_ended_leave_their_places(world, machine):
     waiting = world.client(machine, Port.PEER)
 
-    for _ in range(SILENT_CONNECTIONS_MAX):
+    for _ in range(NEW_CONNECTIONS_MAX):
         world.client(machine, Port.PEER).disconnect()
 
     assert PONG == waiting.execute("PING")
