@@ -167,6 +167,17 @@ def test_a_script_that_luajit_cannot_compile_is_refused(machine):
     assert REFUSED == read(machine, "EVAL_RO", rf"return '\q', {FOUR}", "0")
 
 
+@needs_jit
+@pytest.mark.xfail(
+    reason="a script that runs in LuaJIT lacks the table `arg` of Lua 5.0; use `{...}` instead",
+    raises=AssertionError,
+)
+def test_a_function_in_luajit_has_its_further_arguments_in_arg(machine):
+    script = "local function last(a, b, c, d, ...) return arg[arg.n] end return last(1, 2, 3, 4, 5)"
+
+    assert 5 == read(machine, "EVAL_RO", script, "0")
+
+
 @pytest.mark.plain
 def test_without_luajit_a_new_library_is_refused(machine, without_jit):
     assert "needs LuaJIT" in write(machine, "FUNCTION", "LOAD", library(FOUR)).message
