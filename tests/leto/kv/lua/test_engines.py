@@ -198,3 +198,14 @@ def test_a_script_in_an_old_log_keeps_its_engine():
     reply = KeyValueMachine().apply(encode(["EVAL", script, "0", f"return {FOUR}"]), 1_000)
 
     assert b"Lua 5.1" == reply
+
+
+@pytest.mark.xfail(
+    reason="redis.acl_check_cmd allows a command that lacks its arguments, where Redis 8 raises an"
+    " error; pass all arguments",
+    raises=AssertionError,
+)
+def test_acl_check_cmd_rejects_a_wrong_number_of_arguments(machine):
+    reply = read(machine, "EVAL_RO", "return redis.acl_check_cmd('GET')", "0")
+
+    assert isinstance(reply, ErrorReply)
