@@ -5,7 +5,7 @@ import pytest
 from leto.resp import OK, Simple, encode_requests
 from leto.server import WriteMode
 from leto.server.log import errors
-from leto.server.world import DiskSpaceMeasured
+from leto.server.world import DiskSpaceMeasured, Transmit
 
 FULL = errors.LOCAL_DISK_FULL
 
@@ -184,3 +184,21 @@ def test_a_client_of_resp2_gets_the_same_replies_as_from_the_leader(
         replies.append(ask(world, world.client(machine), *commands))
 
     assert replies[0] == replies[1]
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="a full follower sends RESP2 clients a null string in place of a null array; use RESP3"
+    " if your client tells them apart",
+    raises=AssertionError,
+)
+def test_a_client_of_resp2_gets_a_null_array_as_from_the_leader(world, forwarding):
+    _, follower = forwarding
+    follower.tell(DiskSpaceMeasured(0))
+    world.run(500)
+    client = world.client(follower)
+
+    ask(world, client, "XREAD STREAMS missing 0")
+
+    sent = [order for order in follower.orders if isinstance(order, Transmit)]
+    assert [b"*-1\r\n"] == [each.data for each in sent if each.connection == client.connection]
