@@ -152,6 +152,11 @@ class AdminFrontend:
         """Fail the waiting requests that are not in the log's queues; this frontend has none."""
 
     @property
+    def has_large_relay_backlog(self) -> bool:
+        """True if this leader needs seconds to pass on its messages; this frontend has none."""
+        return False
+
+    @property
     def is_relaying(self) -> bool:
         """True if this leader should pass on messages before it stops; this frontend has none."""
         return False

@@ -14,6 +14,8 @@ The whole stop takes at most `stop_within_us`, and the first two stages at most 
 are extended up to the reply deadline while the node is applying entries, because its clients are
 then about to get their replies. The last two stages are extended while messages for other shards
 remain. The second one never waits for a sick shard, because this shard accepts no writes meanwhile.
+For the same reason, a leader with a large backlog of such messages postpones the first stage, and
+serves as usual, until it has relayed that backlog, or for `_POSTPONEMENT_MAX_US`.
 """
 
 import enum
@@ -27,9 +29,11 @@ from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 
 _POLL_INTERVAL_US: Final = 50_000
+_POSTPONEMENT_MAX_US: Final = 15_000_000  # supervisors commonly allow 30 seconds for the whole stop
 
 
 class _Stage(enum.Enum):
+    POSTPONED = enum.auto()
     DRAINING_CLIENTS = enum.auto()
     DRAINING_LOG = enum.auto()
     TRANSFERRING = enum.auto()
@@ -41,23 +45,36 @@ class Shutdown:
     def __init__(
         self, host: Host, log: ReplicatedLog, frontend: AdminFrontend, terminate: Callable[[], None]
     ) -> None:
-        """Start the first stage."""
+        """Start the first stage, unless it must be postponed."""
         self._turn = host.turn
         self._limits = host.settings.limits
         self._log = log
         self._frontend = frontend
         self._terminate = terminate
         self._started_at = host.turn.now
-        self._stage = _Stage.DRAINING_CLIENTS
+        self._stage = _Stage.POSTPONED
         self._timer = Timer(host.timers, lambda: None)  # only triggers a turn
-        self._drain_deadline = self._started_at + self._limits.stop_within_us // 2
-        self._exit_deadline = self._started_at + self._limits.stop_within_us
+        self._drain_deadline = self._exit_deadline = self._started_at
         log.admission.is_stopping = True
-        frontend.drain_clients()
+        self._start_unless_postponed()
+
+    def _start_unless_postponed(self) -> None:
+        now, latest_at = self._turn.now, self._started_at + _POSTPONEMENT_MAX_US
+        if self._frontend.has_large_relay_backlog and now < latest_at:
+            self._timer.set(latest_at)  # the relay causes turns meanwhile
+            return
+        self._stage, self._started_at = _Stage.DRAINING_CLIENTS, now
+        self._drain_deadline = now + self._limits.stop_within_us // 2
+        self._exit_deadline = now + self._limits.stop_within_us
+        self._frontend.drain_clients()
 
     def advance(self) -> None:
         """Move on to the next stage if the current one is over. Call this at the end of a turn."""
         now = self._turn.now
+        if self._stage is _Stage.POSTPONED:
+            self._start_unless_postponed()
+        if self._stage is _Stage.POSTPONED:
+            return
         if self._stage is _Stage.TRANSFERRING:
             if self._log.batches.open_batch.command_count:  # a busy leader has returned them
                 abandon_unsent_writes(self._log, self._frontend)

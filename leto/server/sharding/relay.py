@@ -59,6 +59,12 @@ class MessageRelay:
         return any(queue.has_backlog for queue in self._queues.values())
 
     @property
+    def is_catching_up(self) -> bool:
+        """True if this node leads, and has more messages for a shard than a stop usually relays."""
+        is_behind = any(queue.is_catching_up for queue in self._queues.values())
+        return is_behind and self._cluster_view.raft.role is RoleName.LEADER
+
+    @property
     def is_relaying(self) -> bool:
         """True if this node leads, and should relay more before it transfers its leadership."""
         if not self._queues:

@@ -10,7 +10,8 @@ Backpressure evens out bursts between healthy shards, and never waits for a sick
 - While the other shard keeps up, this shard's writes wait once the queue has `_FULL_BYTES`.
 - A shard is *slow* from when a batch has taken `_SLOW_US`, until one takes less. Writes then wait
   only once the queue has `_BACKLOG_BYTES_MAX`. Afterwards that limit falls with each batch, so that
-  no write waits for the whole backlog.
+  no write waits for the whole backlog. The batches become smaller too, so that a busy shard that
+  works steadily does not remain slow.
 - A shard is *sick* once it has been slow for `_SICK_US` on end. No write waits for it, and the
   queue drops its oldest messages to stay within its limits.
 
@@ -47,6 +48,9 @@ _SILENCE_US: Final = 3_000_000  # the interval of gossip, plus its timeout
 _MESSAGE_BYTES: Final = 250  # the memory of a queued message, apart from its channel and its text
 _BATCH_BYTES_MAX: Final = 512 * 1024
 _BATCH_MESSAGES_MAX: Final = 1_000  # a node reads that many requests without replying
+_BATCH_MESSAGES_MIN: Final = 250
+_BATCH_GROWTH_MIN: Final = 5  # smaller batches are no faster if the delay is the disk's
+_BATCH_TARGET_US: Final = 250_000
 _RESPONSE_TIMEOUT_US: Final = 5_000_000  # longer than the other node's reply deadline
 _RETRY_MIN_US: Final = 5_000
 _POLL_INTERVAL_US: Final = 100_000
@@ -97,6 +101,7 @@ class RelayQueue:
         self._waiting_since: Micros | None = None  # for the other shard to accept a message
         self._slow_batches_us: Micros = 0  # the time of all batches since the last fast one
         self._full_bytes = _FULL_BYTES  # the limit for writes while the shard is not slow
+        self._batch_limit = _BATCH_MESSAGES_MAX  # in messages
         self._connection: ShardConnection | None = None
         self._connected_slots = slots
         self._keeps_order = False  # the other node has accepted RAFT RELAY FROM
@@ -129,6 +134,11 @@ class RelayQueue:
         return not self.is_empty and (since is None or self._turn.now - since < _SICK_US)
 
     @property
+    def is_catching_up(self) -> bool:
+        """True if the shard is not sick, but has yet to get a backlog from when it was slow."""
+        return min(self.size_bytes, self._limit_bytes) > _FULL_BYTES and not self._is_sick
+
+    @property
     def delays_transfer(self) -> bool:
         """True if a stopping leader should relay more before it transfers its leadership.
 
@@ -149,7 +159,11 @@ class RelayQueue:
         """True if this shard's writes must wait for the other shard."""
         if self.size_bytes < _FULL_BYTES or self._is_sick:
             return False
-        return self.size_bytes >= (_BACKLOG_BYTES_MAX if self._slow_for_us else self._full_bytes)
+        return self.size_bytes >= self._limit_bytes
+
+    @property
+    def _limit_bytes(self) -> int:
+        return _BACKLOG_BYTES_MAX if self._slow_for_us else self._full_bytes
 
     @property
     def is_empty(self) -> bool:
@@ -299,10 +313,7 @@ class RelayQueue:
 
     def _send_batch(self, connection: ShardConnection) -> None:
         waiting, batch, bytes_left = self._waiting, self._batch, _BATCH_BYTES_MAX
-        # A busy shard that works steadily accepts a smaller batch in time, and so is not sick.
-        may_be_busy = self._slow_batches_us > 0 and not self._is_sick
-        count_max = _BATCH_MESSAGES_MAX // 4 if may_be_busy else _BATCH_MESSAGES_MAX
-        while waiting and bytes_left > 0 and len(batch) < count_max:
+        while waiting and bytes_left > 0 and len(batch) < self._batch_limit:
             batch.append(waiting.popleft())
             bytes_left -= _size_of(batch[-1])
         self.size_bytes -= _BATCH_BYTES_MAX - bytes_left
@@ -330,22 +341,31 @@ class RelayQueue:
 
     def _on_progress(self, sent_bytes: int) -> None:
         """Judge the other shard's speed, now that it has accepted messages of this size."""
-        now, since = self._turn.now, self._waiting_since
+        now = self._turn.now
+        took_us = 0 if self._waiting_since is None else now - self._waiting_since
         self._waiting_since = now
         if not self._waiting:
             self._start_afresh()
-        elif since is not None and now - since >= _SLOW_US:
-            self._slow_batches_us += now - since
+        elif took_us >= _SLOW_US:
+            self._slow_batches_us += took_us
             self._full_bytes = _BACKLOG_BYTES_MAX
+            # A sick shard gets both sizes in turn. A slow disk accepts more in large batches, but
+            # only a small one shows that a busy shard has recovered.
+            is_large_due = self._is_sick and self._batch_limit == _BATCH_MESSAGES_MIN
+            self._batch_limit = _BATCH_MESSAGES_MAX if is_large_due else _BATCH_MESSAGES_MIN
         else:
             self._slow_batches_us = 0
             # Writes may refill half of what each batch takes, so a backlog shrinks.
             lowered_bytes = min(self._full_bytes, self.size_bytes) - sent_bytes // 2
             self._full_bytes = max(_FULL_BYTES, lowered_bytes)
+            fitting_count = self._batch_limit * _BATCH_TARGET_US // max(took_us, 1)
+            grown_count = max(fitting_count, self._batch_limit + _BATCH_GROWTH_MIN)
+            self._batch_limit = min(grown_count, _BATCH_MESSAGES_MAX)
 
     def _start_afresh(self) -> None:
         """Count the other shard as healthy, because no message waits for it."""
         self._waiting_since, self._slow_batches_us, self._full_bytes = None, 0, _FULL_BYTES
+        self._batch_limit = _BATCH_MESSAGES_MAX
 
     def _count_final(self, sent_count: int, replies: Sequence[bytes]) -> int:
         """Return how many of the first messages of a batch must not be sent again."""

@@ -200,6 +200,26 @@ def test_a_shard_that_works_steadily_on_a_slow_processor_loses_nothing(
     assert list(range(9_000)) == numbers_at(subscriber)
 
 
+@pytest.mark.parametrize("pauses_ms", [[700], [1_500, 700]], ids=["slow", "sick"])
+def test_a_shard_on_a_slow_processor_is_not_slow_again_and_again(beside_one_node, world, pauses_ms):
+    """Each slow batch lets the backlog grow, which would then never shrink during a burst."""
+    leader, (other,) = beside_one_node.leader, beside_one_node.new
+    (queue,) = leader.door._shard_manager.message_relay._queues.values()
+    other.holds_disk = True
+    publish(world.client(leader), range(5_000))
+    world.run(5)
+    for pause_ms in pauses_ms:
+        pass_one_batch(beside_one_node, leader, after_ms=pause_ms)
+    durations_ms = []
+
+    for _ in range(6):
+        durations_ms.append(len(queue._batch) * 6 // 10)
+        pass_one_batch(beside_one_node, leader, after_ms=durations_ms[-1])
+
+    assert max(durations_ms[1:]) < 400
+    assert durations_ms[-1] > 200, "the batches grow again"
+
+
 def test_writes_do_not_wait_for_the_whole_backlog_of_a_shard_that_has_recovered(
     beside_one_node, world
 ):
@@ -368,6 +388,27 @@ def test_a_leader_that_stops_relays_a_large_backlog_to_a_shard_that_pauses(besid
 
     assert leader.has_ended
     assert list(range(90)) == numbers_at(subscriber)
+
+
+def test_a_leader_that_stops_after_a_pause_of_another_shard_accepts_writes_while_it_relays(
+    beside_one_node, world
+):
+    leader, (other,) = beside_one_node.leader, beside_one_node.new
+    subscriber = subscribe(world, other)
+    other.holds_disk = True
+    publish_steadily(world, world.client(leader), range(160), interval_ms=6)
+    pass_one_batch(beside_one_node, leader, after_ms=0)
+    pauses_ms = []
+
+    leader.ask_to_stop()
+    for number in range(32):  # this takes longer than the last two stages of a stop may
+        pass_one_batch(beside_one_node, leader, after_ms=330)
+        if number < 10:
+            pauses_ms.append(write_pause_ms(world, leader))
+
+    assert leader.has_ended
+    assert list(range(160)) == numbers_at(subscriber)
+    assert max(pauses_ms) < 10
 
 
 def test_the_other_shard_reports_that_a_publishing_leader_has_crashed(divided, world):
