@@ -247,9 +247,10 @@ def printed_steps(steps_class):
 def check_steps_repeat(steps_class, error, steps):
     with pytest.raises(type(error)) as repeated:
         exec(steps, {steps_class.__name__: steps_class})
-    assert str(error).splitlines()[0] == str(repeated.value).splitlines()[0]
+    assert str(error).partition("\n")[0] == str(repeated.value).partition("\n")[0]
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("mistake", cases(WITHOUT_FAULTS, ROOM))
 def test_a_cluster_state_machine_prints_its_commands_as_steps_that_run(mistake, work):
     class Steps(ClusterStateMachine):
