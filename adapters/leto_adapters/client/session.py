@@ -31,7 +31,7 @@ from leto.sessions.epochs import token_floor
 
 RETRY_S: Final = 0.05
 _SILENCE_MAX_S: Final = 0.5  # after that, a cancelled command makes the session leave its node
-_FIRST_HANDSHAKE_TIMEOUT_S: Final = 1.0  # half of the time that a lock's single try has
+_NEXT_HANDSHAKE_DELAY_S: Final = 1.0  # half of the time that a lock's single try has
 COMMANDS_IN_FLIGHT_MAX: Final = 1_000  # per session
 TOKEN_FLOOR: Final = object()
 """A placeholder argument of `Session.write`.
@@ -232,7 +232,7 @@ class Session:
         sent_at_s = time.monotonic()
         try:
             if node in self._untried_nodes:
-                await self._connect_first_time(node)
+                node = await self._connect_first_time(node)
             reply = await node.execute_command(*command)  # type: ignore[no-untyped-call]  # in redis-py
         except asyncio.CancelledError:
             self._on_unanswered(node, sent_at_s)
@@ -243,22 +243,37 @@ class Session:
         self._on_answer(node)
         return reply
 
-    async def _connect_first_time(self, node: redis.asyncio.Redis) -> None:
-        """Open a node's first connection, but wait only briefly if other nodes are left to try.
+    async def _connect_first_time(self, node: redis.asyncio.Redis) -> redis.asyncio.Redis:
+        """Connect to `node`, or to an untried node that is faster, and return the one in use.
 
         A program that makes one attempt and exits, such as a cron job, would otherwise never get
-        past a frozen node at the start of its list.
+        past a frozen node at the start of its list. A slow handshake goes on beside the later ones,
+        because all nodes may be distant.
         """
         self._untried_nodes.remove(node)
         if not self._untried_nodes:
-            return
-        client = node.client()  # it takes a connection from the node's pool, and then returns it
+            return node
+        first = asyncio.create_task(_shake_hands(node))
+        handshakes = {first: node}
         try:
-            async with asyncio.timeout(_FIRST_HANDSHAKE_TIMEOUT_S):
-                await client.initialize()
-        except asyncio.TimeoutError:  # noqa: UP041 - the import from redis-py shadows the builtin
-            raise TimeoutError("a node has not answered the handshake") from None
-        await client.aclose(close_connection_pool=False)
+            while pending := [each for each in handshakes if not each.done()]:
+                await asyncio.wait(
+                    pending, timeout=_NEXT_HANDSHAKE_DELAY_S, return_when=asyncio.FIRST_COMPLETED
+                )
+                for handshake, candidate in handshakes.items():
+                    if handshake.done() and handshake.exception() is None:
+                        while self._node is not candidate:
+                            self._leave(self._node)
+                        return candidate
+                if self._untried_nodes and not first.done():
+                    other = self._untried_nodes.pop(0)
+                    handshakes[asyncio.create_task(_shake_hands(other))] = other
+            await first  # all have failed, so this raises
+            return node
+        finally:
+            for handshake in handshakes:
+                handshake.cancel()
+            await asyncio.gather(*handshakes, return_exceptions=True)
 
     def _on_answer(self, node: redis.asyncio.Redis) -> None:
         if node is self._node:
@@ -274,6 +289,13 @@ class Session:
         if node is self._node:  # a concurrent command may have switched nodes already
             self._node = next(self._node_cycle)
             self._answered_at_s, self._silent_since_s = -math.inf, math.inf
+
+
+async def _shake_hands(node: redis.asyncio.Redis) -> None:
+    """Open a connection, and leave it in the node's pool."""
+    client = node.client()
+    await client.initialize()
+    await client.aclose(close_connection_pool=False)
 
 
 def _is_redirect(error: Exception) -> bool:

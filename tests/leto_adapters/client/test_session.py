@@ -14,8 +14,8 @@ pytestmark = [pytest.mark.extended, pytest.mark.virtual_time]
 class Node:
     """A server that answers each command with its number, after `delay_s`."""
 
-    def __init__(self, number):
-        self.number, self.delay_s = number, 0
+    def __init__(self, number, delay_s):
+        self.number, self.delay_s = number, delay_s
         self.tasks = []
 
     def freeze(self):
@@ -38,15 +38,20 @@ class Node:
 
 
 @asynccontextmanager
-async def connected(**options):
-    """Yield the first of two nodes, and a function that returns the number of the one in use."""
+async def connected(other_delays_s=(0,), **options):
+    """Yield the first node, and a function that returns the number of the one in use.
+
+    Another node whose delay is None refuses connections.
+    """
     async with AsyncExitStack() as stack:
-        nodes, addresses = [Node(1), Node(2)], []
+        nodes, addresses = [Node(*each) for each in enumerate([0, *other_delays_s], 1)], []
         for node in nodes:
             server = await asyncio.start_server(node.serve, "127.0.0.1", family=socket.AF_INET)
             stack.push_async_callback(node.stop)
             stack.callback(server.close)
             addresses.append(f"127.0.0.1:{server.sockets[0].getsockname()[1]}")
+            if node.delay_s is None:
+                server.close()
         cluster = await stack.enter_async_context(connect(addresses, protocol=2, **options))
         yield nodes[0], cluster.counter("node").value
 
@@ -80,11 +85,21 @@ async def test_a_client_whose_patience_ends_leaves_a_silent_node():
         assert 2 == await ask()
 
 
-async def test_the_first_try_of_a_new_client_passes_a_silent_node():
-    async with connected() as (first, ask):
+@pytest.mark.parametrize("other_delays_s, number", [([0], 2), ([None, 0], 3)])
+async def test_the_first_try_of_a_new_client_passes_a_silent_node(other_delays_s, number):
+    async with connected(other_delays_s) as (first, ask):
         first.freeze()
 
-        assert 2 == await try_for(2, ask)  # the time that a lock's single try has
+        assert number == await try_for(2, ask)  # the time that a lock's single try has
+        assert number == await try_for(0.1, ask)
+
+
+@pytest.mark.parametrize("other_delays_s", [[0.6, 0.6], [None], [1_000]])
+async def test_a_new_client_keeps_a_slow_handshake_if_no_other_node_is_faster(other_delays_s):
+    async with connected(other_delays_s) as (first, ask):
+        first.delay_s = 0.6  # for each of the handshake's two commands, and for the request
+
+        assert 1 == await try_for(2, ask)
 
 
 async def test_a_client_stays_at_a_slow_node_that_answers_between_its_timeouts():
