@@ -9,6 +9,8 @@ Invariants:
 import asyncio
 import concurrent.futures
 import copy
+import os
+import sys
 import threading
 from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager, ExitStack
@@ -41,7 +43,8 @@ class LoopThread:
         self._blocks: dict[Block[Any], None] = {}
         self._resource: Block[Any] | None = None
         self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="leto", daemon=True)
+        self._process_id: int | None = os.getpid()  # None once the thread has ended
+        self._thread = threading.Thread(target=self._run_loop, name="leto", daemon=True)
         self._thread.start()
 
     def open(self, resource: AbstractAsyncContextManager[ResultT]) -> ResultT:
@@ -106,7 +109,7 @@ class LoopThread:
         """End the threads' blocks, exit the resource and stop the loop, unless that has begun."""
         with self._close_lock:
             was_open, self._is_open = self._is_open, False
-            if not (was_open and self._thread.is_alive()):
+            if not (was_open and self._has_thread):
                 return
             blocks = [block for block in list(self._blocks) if block is not self._resource]
             # This thread cannot leave a block while it waits here.
@@ -116,8 +119,23 @@ class LoopThread:
                 later_steps.callback(self._exit_resource)
                 self._wait_for(_end_blocks(blocks, awaited))
 
+    def _run_loop(self) -> None:
+        try:
+            self._loop.run_forever()
+        finally:
+            self._process_id = None
+
+    @property
+    def _has_thread(self) -> bool:
+        """False after the loop's end, in the child of a fork, and while Python shuts down.
+
+        `Thread.is_alive` would not do: before Python 3.13, an interrupt within it marks a live
+        thread as stopped.
+        """
+        return self._process_id == os.getpid() and not sys.is_finalizing()
+
     def _check_process(self) -> None:
-        if not self._thread.is_alive():  # a fork copies only the calling thread
+        if not self._has_thread:
             self.check_open()
             raise Refused("the object belongs to the parent process: create it after the fork")
 
