@@ -54,23 +54,31 @@ def _index_of(collection: dict[Any, Any], index_class: type[IndexT]) -> IndexT:
 
 
 class _SequenceIndex:
-    """The keys below a frontier, which passes each number only once.
+    """The keys from a floor up to a frontier, each of which passes a number only once.
 
-    The keys beyond the frontier are not copied, so a long backlog needs no memory here.
+    Both begin at the first lookup's start. So a long backlog beyond the frontier needs no memory
+    here, and is not read when the index is built again.
     """
 
-    def __init__(self, collection: Mapping[int, object]) -> None:
-        self._frontier = min(collection)
+    def __init__(self, _collection: Mapping[int, object]) -> None:
+        self._floor = self._frontier = 0
         self._passed = SortedSet()
 
     def on_set(self, key: int, _value: object, /) -> None:
-        if key < self._frontier:
+        if self._floor <= key < self._frontier:
             self._passed.add(key)
 
     def on_deleted(self, key: int, /) -> None:
         self._passed.discard(key)
 
     def lowest_key(self, collection: Mapping[int, object], start: int) -> int:
+        if self._floor == self._frontier:
+            self._floor = self._frontier = start
+        elif start < self._floor:
+            below = range(start, self._floor)
+            numbers = below if len(below) < len(collection) else collection
+            self._passed.update(key for key in numbers if key in below and key in collection)
+            self._floor = start
         while (key := next(self._passed.irange(start), None)) is None:
             # If the gap is wider than the dict is long, reading all keys is cheaper.
             nearby = range(self._frontier, self._frontier + len(collection))

@@ -8,6 +8,7 @@ import attrs
 import pytest
 
 from leto.replicated import BytesAdapter, NotPlain, command, decode_response, encode_call
+from leto.replicated.contents import SharedDict
 from leto.replicated.indexes import next_expiry_ms
 from leto.replicated.machine import context_of
 from leto_adapters.replicated import Machine, Queue
@@ -124,6 +125,25 @@ def test_the_work_of_a_claim_does_not_grow_with_other_jobs(effects, kind):
         return lines
 
     assert lines_beside(3_000) < 1.2 * lines_beside(30)
+
+
+def test_a_retry_after_a_rollback_does_not_read_a_long_backlog(effects, monkeypatch):
+    host = Host(effects)
+    host.call("jobs.put", "bad")
+    host.call("fill", 5, 0, 3_000)
+    host.take("bad")
+    with pytest.raises(KeyError):
+        host.call("edit", "cancel", 0, "fails")
+    host.call("jobs.put", "last")  # with effects, this renews the draft
+    lengths = []
+    monkeypatch.setattr(
+        SharedDict, "__iter__", lambda self: lengths.append(len(self)) or dict.__iter__(self)
+    )
+
+    host.take("good")
+
+    assert 7 == host.jobs.taken["good"].number
+    assert max(lengths, default=0) < 10
 
 
 def random_call(rng):
