@@ -2,11 +2,16 @@
 
 Python would switch threads there. Their rounds are therefore counted, and after many the thread
 lets time pass; see `SimulatedThread.on_round`. A loop is *idle* if it only tests a condition.
+
+Counting needs a tracer, which makes Python 3.11 about twice as slow. So threads that are not traced
+for their stalls get one only if the source of the code that starts them seems able to spin.
 """
 
+import ast
 import dis
 import linecache
 import re
+import warnings
 from collections.abc import Mapping
 from functools import lru_cache
 from itertools import pairwise
@@ -21,6 +26,10 @@ _BACKWARD_JUMPS: Final = {
     if "JUMP_BACKWARD" in name and name != "JUMP_BACKWARD_NO_INTERRUPT"
 }
 _WHILE: Final = re.compile(r"\s*while\b")
+# The usual names of functions that block, or that read the clock, in which time passes anyway.
+_WAITING: Final = re.compile(
+    r"accept|join|monotonic|perf_counter|readline|recv\w*|result|select|sleep|time|wait\w*"
+)
 
 
 @lru_cache(maxsize=8_192)
@@ -48,5 +57,43 @@ def _is_idle(names: list[str]) -> bool:
 
 
 @lru_cache(maxsize=1_024)
-def has_while_statement(path: str) -> bool:
-    return any(map(_WHILE.match, linecache.getlines(path)))
+def may_have_spin(path: str) -> bool:
+    """Return whether a file has a `while` loop that seems neither to wait nor to end by itself."""
+    lines = linecache.getlines(path)
+    if not any(map(_WHILE.match, lines)):  # parsing is slow
+        return False
+    try:
+        with warnings.catch_warnings(action="ignore"):
+            tree = ast.parse("".join(lines))
+    except (RecursionError, SyntaxError, ValueError):
+        return True
+    loops = (node for node in ast.walk(tree) if isinstance(node, ast.While))
+    return any(not any(map(_waits, ast.walk(loop))) and not _advances(loop) for loop in loops)
+
+
+def _waits(node: ast.AST) -> bool:
+    match node:
+        case ast.Call(func=ast.Attribute(attr="get"), args=[]):  # of a queue, not of a dictionary
+            return True
+        case ast.Call(func=ast.Attribute(attr=name) | ast.Name(id=name)):
+            return bool(_WAITING.fullmatch(name))
+    return isinstance(node, ast.Await)
+
+
+def _advances(loop: ast.While) -> bool:
+    """Return whether each round computes a variable of the condition from its previous value."""
+    if any(isinstance(node, ast.Continue) for node in ast.walk(loop)):
+        return False
+    for statement in loop.body:
+        if isinstance(statement, ast.Assign | ast.AugAssign):
+            updated = _names_in(statement, ast.Store)
+            if isinstance(statement, ast.Assign):
+                updated &= _names_in(statement, ast.Load)
+            if updated & _names_in(loop.test, ast.Load):
+                return True
+    return False
+
+
+def _names_in(tree: ast.AST, use: type[ast.expr_context]) -> set[str]:
+    names = (node for node in ast.walk(tree) if isinstance(node, ast.Name))
+    return {name.id for name in names if isinstance(name.ctx, use)}

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from leto_sim.hosts.frames import is_installed, module_of, package_of
-from leto_sim.hosts.loops import find_while_loops, has_while_statement
+from leto_sim.hosts.loops import find_while_loops, may_have_spin
 from leto_sim.hosts.points import Point
 from leto_sim.hosts.threads import PointKind, SimulatedThread, current_thread
 from leto_sim.hosts.tracing import LineTracer, Selected, find_updates
@@ -244,9 +244,9 @@ def new_loop_tracer(on_round: Callable[[bool], None]) -> LineTracer:
 
 
 def may_spin(innermost: FrameType) -> bool:
-    """Return whether a file of the program that has a frame on a stack contains a `while` loop."""
+    """Return whether a file of the program that has a frame on a stack seems able to spin."""
     frames = (frame for frame, _ in walk_stack(innermost) if _is_of_program(frame))
-    return any(has_while_statement(frame.f_code.co_filename) for frame in frames)
+    return any(may_have_spin(frame.f_code.co_filename) for frame in frames)
 
 
 def _is_of_program(frame: FrameType) -> bool:

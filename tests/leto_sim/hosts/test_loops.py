@@ -1,11 +1,14 @@
 """A thread that spins on a variable lets the others run, as Python's switches of threads do."""
 
+import runpy
 import threading
 import time
+from textwrap import dedent
 
 import pytest
 
-from leto_sim.hosts import HostWorld, dispatcher
+from leto_sim.hosts import HostWorld, Stuck, dispatcher
+from leto_sim.hosts.loops import may_have_spin
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import Hold, StallPlan
 
@@ -88,3 +91,66 @@ def test_a_long_computation_takes_no_time_if_the_others_only_wait_for_it():
         return durations
 
     assert [0] == HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
+
+
+@pytest.mark.parametrize(
+    "loop, may_spin",
+    [
+        ("while not done: pass", True),
+        ("while not done: done = is_done()", True),
+        ("while not self.done: count += 1", True),
+        ("while not stop.is_set(): cache.get(key)", True),
+        ("while count < 5:\n if items: count += 1", True),
+        ("while count < 5:\n if not items: continue\n count += 1", True),
+        ("while ?", True),
+        ("while not done: time.sleep(1)", False),
+        ("while time.monotonic() < deadline: pass", False),
+        ("while not stop.wait(1): flush()", False),
+        ("while True: handle(jobs.get(timeout=1))", False),
+        ("while data := client.recv(100): handle(data)", False),
+        ("while True: await step()", False),
+        ("while count < 5: count += 1", False),
+        ("while b: a, b = b, a % b", False),
+        ("while node: node = node.next", False),
+    ],
+)
+def test_a_loop_that_waits_or_ends_by_itself_is_no_spin(tmp_path, loop, may_spin):
+    (tmp_path / "program.py").write_text(loop)
+
+    assert may_spin == may_have_spin(str(tmp_path / "program.py"))
+
+
+def load_test(folder, source):
+    """Return the function `test` of a new file, so that this file's loops are not on its stack."""
+    (folder / "it.py").write_text(f"import sys, threading, time\n{dedent(source)}")
+    return runpy.run_path(str(folder / "it.py"), {"Worker": Worker, "spin": on_one_line})["test"]
+
+
+def test_threads_that_neither_stall_nor_spin_are_not_traced(tmp_path):
+    source = """
+        def test(_):
+            before, worker = sys.gettrace(), Worker()
+            worker.start()
+            while not worker.is_done:
+                time.sleep(0.001)
+            return sys.gettrace() is before
+    """
+
+    assert HostWorld(1).run(load_test(tmp_path, source))
+
+
+@pytest.mark.xfail(
+    reason="a test's own thread is Stuck if it spins in a file other than the one that starts a"
+    " thread; pass stalls=True, or wait for an Event",
+    raises=Stuck,
+)
+def test_a_test_may_spin_in_another_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(dispatcher, "BUSY_LIMIT_S", 0.5)
+    source = """
+        def test(_):
+            worker = Worker()
+            worker.start()
+            spin(worker)
+    """
+
+    HostWorld(1).run(load_test(tmp_path, source))
