@@ -1,8 +1,9 @@
 """`pytest --leto-races`: the search of `@world.test`, applied to ordinary tests.
 
-The tests first run as usual. Each one that has passed and has started a thread is then repeated in
-a child process, as the test process of a simulation, with its real files, modules and mocks. A run
-ends threads abruptly, so only a child keeps that from affecting other tests.
+The tests first run as usual. Each one that has passed and has started a thread, or has requested a
+fixture with one, is then repeated in a child process, as the test process of a simulation, with its
+real files, modules and mocks. A run ends threads abruptly, so only a child keeps that from
+affecting other tests.
 
 1. No search begins before the process has finished its ordinary runs.
 2. A test fails only if a second child repeats the failure, and passes without the delays.

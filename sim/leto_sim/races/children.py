@@ -127,12 +127,20 @@ def _wait(
 ) -> bool:
     """Call `is_done`, which pauses; return False if the job makes no progress for too long."""
     progress, deadline_s = "", time.monotonic() + limit_s
-    while not is_done():
-        if (current := directory.read_progress()) not in {progress, ""}:
-            progress, deadline_s = current, time.monotonic() + limit_s
-        show(progress)
-        if time.monotonic() > deadline_s:
-            return False
+    try:
+        while not is_done():
+            if (current := directory.read_progress()) not in {progress, ""}:
+                progress, deadline_s = current, time.monotonic() + limit_s
+            show(progress)
+            if time.monotonic() > deadline_s:
+                return False
+    except KeyboardInterrupt:  # the job may tear down its fixtures, unless Ctrl-C comes again
+        directory.cancel()
+        has_begun, deadline_s = progress or directory.read_progress(), time.monotonic() + _MARGIN_S
+        with suppress(ChildProcessError):  # it had just ended
+            while has_begun and not is_done() and time.monotonic() < deadline_s:
+                show("stopping")
+        raise
     return True
 
 

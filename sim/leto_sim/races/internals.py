@@ -97,6 +97,20 @@ def set_up_wider_fixtures(item: Any) -> None:
     item.session._setupstate.teardown_exact(item.parent)
 
 
+def requested_fixtures(item: Any) -> list[object]:
+    """Return the definitions of the fixtures that a test's parameters name, and of all theirs."""
+    info = getattr(item, "_fixtureinfo", None)
+    if info is None:
+        return []
+    names, found = list(info.argnames), list[object]()
+    while names:
+        for definition in info.name2fixturedefs.get(names.pop()) or ():
+            if definition not in found:
+                found.append(definition)
+                names += definition.argnames
+    return found
+
+
 def has_wider_fixtures(item: Any) -> bool:
     """Return whether anything is set up for a test's collectors, beside these themselves."""
     stack = item.session._setupstate.stack

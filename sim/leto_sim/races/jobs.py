@@ -1,6 +1,7 @@
 """What a child process is asked to do, and what it answers. Both are files in its directory."""
 
 import json
+import os
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
@@ -15,6 +16,7 @@ FRESH_PROCESS_VARIABLE: Final = "LETO_RACES_PIPES"
 _JOB: Final = "job.json"
 _RESULT: Final = "result.json"
 _PROGRESS: Final = "progress"
+_CANCELLED: Final = "cancelled"
 
 
 class Status(StrEnum):
@@ -57,11 +59,13 @@ class Job:
         test: The test's file, and the names of its classes and of itself.
         renews_all_fixtures: Whether each run also sets up the fixtures of wider scopes.
         to_confirm: If set, only this run is repeated.
+        owner_pid: The process that waits for the result.
     """
 
     test: list[str]
     renews_all_fixtures: bool = False
     to_confirm: Failure | None = None
+    owner_pid: int = attrs.Factory(os.getpid)
 
 
 @attrs.frozen
@@ -113,6 +117,17 @@ class JobDirectory:
         with suppress(OSError):
             return (self.path / _PROGRESS).read_text(encoding="utf-8")
         return ""
+
+    def cancel(self) -> None:
+        (self.path / _CANCELLED).touch()
+
+    def is_wanted(self, job: Job) -> bool:
+        """Return whether the job's owner is alive, and has not cancelled it."""
+        try:
+            os.kill(job.owner_pid, 0)
+        except OSError:
+            return False
+        return not (self.path / _CANCELLED).exists()
 
     def _write(self, name: str, value: Job | Result) -> None:
         text = json.dumps(

@@ -128,11 +128,15 @@ class _Races:
         self._notice_property = notice_property
         self._current: _OrdinaryRun | None = None
         self._pending: list[_OrdinaryRun] = []
+        self._fixtures_with_threads: set[object] = set()
 
     # These are not `wrapper=True`, which needs pluggy 1.2.
     @pytest.hookimpl(hookwrapper=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None]:
-        run = self._current = _OrdinaryRun(item)
+        # One that is merely `autouse` does not count, or all tests would be searched.
+        requested = internals.requested_fixtures(item)
+        shares_thread = not self._fixtures_with_threads.isdisjoint(requested)
+        run = self._current = _OrdinaryRun(item, has_thread=shares_thread)
         filters: dict[str, Callable[..., bool]] = {
             "pytest_runtest_logreport": run.may_log,
             "pytest_runtest_logfinish": lambda **_: not run.withheld,
@@ -150,6 +154,14 @@ class _Races:
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtest_call(self) -> Generator[None]:
         yield from self._watch_threads()
+
+    @pytest.hookimpl(hookwrapper=True)
+    def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef[object]) -> Generator[None]:
+        """Remember a fixture that leaves a thread running for later tests."""
+        before = set(threading.enumerate())
+        yield
+        if fixturedef.scope != "function" and not before.issuperset(threading.enumerate()):
+            self._fixtures_with_threads.add(fixturedef)
 
     def _watch_threads(self) -> Generator[None]:
         if self._current is None:

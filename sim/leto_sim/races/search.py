@@ -10,12 +10,13 @@ import shlex
 import sys
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from itertools import count
 from typing import Any, Final, NoReturn
 
 import pytest
 
-from leto_sim.hosts import HostWorld, OutsideTheWorld, SimulatorError, Stuck
+from leto_sim.hosts import Deadlock, HostWorld, OutsideTheWorld, SimulatorError, Stuck, TookTooLong
 from leto_sim.hosts.failures import describe_error
 from leto_sim.hosts.fakes import install_fakes
 from leto_sim.hosts.holds import Order
@@ -27,7 +28,7 @@ from leto_sim.programs.runner import AnyWorld, ProgramTest, Progress
 from leto_sim.programs.trials import Trial
 from leto_sim.programs.work import SEEDS_MAX
 from leto_sim.races import containment, internals
-from leto_sim.races.jobs import PLUGIN_NAME, Failure, JobDirectory, Result, Status
+from leto_sim.races.jobs import PLUGIN_NAME, Failure, Job, JobDirectory, Result, Status
 from leto_sim.races.repetition import Repetition
 from leto_sim.races.world import RaceWorld, TooMuchWork
 from leto_sim.reports.text import format_commands, pluralize
@@ -85,7 +86,9 @@ class _Child:
     def pytest_runtest_protocol(self, item: pytest.Function) -> NoReturn:
         repetition = Repetition(item, renews_all_fixtures=self._job.renews_all_fixtures)
         try:
-            self._directory.write_result(self._find_result(item, repetition))
+            result = self._find_result(item, repetition)
+            with suppress(OSError):  # pytest may have ended, and have deleted the directory
+                self._directory.write_result(result)
             containment.renew_time_limits(_TEARDOWN_LIMIT_S)
             repetition.tear_down_wider_fixtures()
         finally:
@@ -93,9 +96,10 @@ class _Child:
 
     def _find_result(self, item: pytest.Function, repetition: Repetition) -> Result:
         try:
+            self._directory.write_progress("fixtures")
             if not self._job.renews_all_fixtures and (problem := _set_up_wider_fixtures(item)):
                 return Result.not_searched(problem, may_need_new_fixtures=True)
-            return _Search(item, repetition, self._directory, self._job.to_confirm).find_result()
+            return _Search(item, repetition, self._directory, self._job).find_result()
         except BaseException as error:  # noqa: BLE001 - such as `pytest.skip`; the verdict stays
             return Result.not_searched(f"its search has ended with {_first_line(error)}")
 
@@ -119,12 +123,12 @@ class _Search(ProgramTest):
         item: pytest.Function,
         repetition: Repetition,
         directory: JobDirectory,
-        to_confirm: Failure | None,
+        job: Job,
     ) -> None:
         marker = item.get_closest_marker("leto")
         self._marked: Mapping[str, Any] = {} if marker is None else marker.kwargs
         self._item, self._repetition, self._directory = item, repetition, directory
-        self._to_confirm, self._overrides = to_confirm, _options_that_repeat(to_confirm)
+        self._job, self._overrides = job, _options_that_repeat(job.to_confirm)
         is_long = bool(self._marked.get("stalls") or item.config.getoption("--leto-long-stalls"))
         super().__init__(
             BoundTest(repetition, (), {}, (), internals.reset(item)),
@@ -165,7 +169,7 @@ class _Search(ProgramTest):
     def _try_calm_runs(self) -> Result | None:
         """Return the job's result if the calm runs show that the test is not to be searched."""
         needed = _CALM_RUNS
-        if self._to_confirm is not None and self._to_confirm.run_number < _CALM_RUNS:
+        if (failure := self._job.to_confirm) is not None and failure.run_number < _CALM_RUNS:
             needed *= 2  # a test may fail merely because it has run a certain number of times
         trial, first_error, passed_count, has_thread = _CALM, None, 0, False
         while passed_count < needed:
@@ -221,7 +225,8 @@ class _Search(ProgramTest):
 
     def _run_once(self, trial: Trial, *, recorded: bool = False) -> _Outcome:
         containment.renew_time_limits()
-        # This also ends the search if pytest has ended, and has deleted the directory.
+        if not self._directory.is_wanted(self._job):
+            raise KeyboardInterrupt
         self._directory.write_progress(f"run {next(self._run_numbers)}")
         outcome = super()._run_once(trial, recorded=recorded)
         self._work += _PYTEST_WORK
@@ -296,6 +301,8 @@ def _describe_obstacle(error: BaseException) -> str:
         return "one run takes too much work"
     if isinstance(error, OutsideTheWorld):  # the rest is advice for tests with hosts
         return f"it uses {str(error).partition('not support: ')[2].partition(';')[0] or error}"
+    if isinstance(error, TookTooLong) and not isinstance(error, Deadlock):
+        return "it does not end"
     if isinstance(error, Stuck):
         return str(error).partition(":\n")[0].replace("test ", "it ", 1)
     return f"it fails with {_first_line(error)}"

@@ -238,6 +238,12 @@ def test_unsearched_endless_loop():
         sum(count())  # it never releases the GIL
 
 
+def test_unsearched_hang():
+    twice(int)
+    if is_simulated():
+        time.sleep(1_000)
+
+
 def test_unsearched_heavy():
     twice(int)
     if is_simulated():

@@ -3,9 +3,11 @@
 import os
 import re
 import shlex
+import signal
 import socket
 import subprocess
 import sys
+import time
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -21,22 +23,26 @@ FOREIGN_THREAD = (
 )
 
 
-def run(folder, *arguments):
-    """Return pytest's output. Only the plugins that a test names are loaded."""
+def start(folder, *arguments):
+    """Start pytest. Only the plugins that a test names are loaded."""
     environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
     environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONHASHSEED": "0"}
     command = [sys.executable, "-m", "pytest", "-p", "leto_sim.pytest_plugin", "-W", "error"]
-    done = subprocess.run(
+    return subprocess.Popen(
         [*command, "--tb=short", f"--basetemp={folder / 'tmp'}", *arguments],
         cwd=folder,
         env=environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        check=False,
     )
-    assert (1 if re.search(r"\d+ failed", done.stdout) else 0) == done.returncode, done.stdout
-    return done.stdout
+
+
+def run(folder, *arguments):
+    with start(folder, *arguments) as process:
+        output, _ = process.communicate()
+    assert (1 if re.search(r"\d+ failed", output) else 0) == process.returncode, output
+    return output
 
 
 def verdicts_in(output):
@@ -60,11 +66,12 @@ def test_an_unchanged_suite_gets_its_verdicts_and_a_summary(tmp_path):
     cases = ET.parse(tmp_path / "x.xml").iter("testcase")
     assert sorted(expected) == sorted(verdicts_in(output))
     assert sorted(NAMES) == sorted(case.get("name").partition("[")[0] for case in cases)
-    assert "16 searched (7 with a race), 1 without a thread, 8 could not be searched" in output
+    assert "16 searched (7 with a race), 1 without a thread, 9 could not be searched" in output
     assert "in the simulator, it uses another process" == reasons["subprocess"]
     assert "the process of its search has ended with the signal 9" == reasons["crash"]
     assert "one run takes too long" == reasons["endless_loop"]
     assert "in the simulator, one run takes too much work" == reasons["heavy"]
+    assert "in the simulator, it does not end" == reasons["hang"]
     assert "C code uses a real socket" == reasons["socket_of_c"]
     assert "it runs a simulation of its own" == reasons["simulation"]
     assert "may depend on the runs before it" in reasons["third_run"]
@@ -110,6 +117,68 @@ def test_the_first_failure_ends_the_search_if_pytest_is_to_stop_then(tmp_path):
 
     assert "not searched: pytest was stopped before its search" in printed
     assert "1 failed, 1 passed" in printed
+
+
+ENDLESS_SEARCH = """
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a background job inherits SIG_IGN
+
+@pytest.fixture(scope="session")
+def service():
+    Path("service").touch()
+    yield
+    Path("service").unlink()
+
+@pytest.mark.leto(seeds=100_000)
+def test_long_search(service):
+    twice(int)
+    if is_simulated():
+        Path("searching").touch()
+"""
+
+
+def wait_until(condition):
+    deadline_s = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.05)
+
+
+@pytest.mark.parametrize(
+    "number, conftest",
+    [(signal.SIGINT, ""), (signal.SIGINT, FOREIGN_THREAD), (signal.SIGKILL, "")],
+    ids=["interrupted", "interrupted with a fresh process", "killed"],
+)
+def test_a_search_ends_with_pytest_and_tears_down_its_fixtures(tmp_path, number, conftest):
+    (tmp_path / "conftest.py").write_text(conftest)
+
+    with start(with_suite(tmp_path, ENDLESS_SEARCH), "--leto-races", "-klong_search") as process:
+        wait_until((tmp_path / "searching").exists)
+        process.send_signal(number)
+        process.wait()
+
+    wait_until(lambda: not (tmp_path / "service").exists())
+
+
+def test_each_test_that_requests_a_wider_fixture_with_a_thread_is_searched(tmp_path):
+    addition = """
+@pytest.fixture(scope="module", autouse=True)
+def _monitor():
+    timer = threading.Timer(1_000, int)
+    timer.start()
+    yield
+    timer.cancel()
+
+@pytest.fixture
+def client(echo_address): ...
+
+def test_shared_first(echo_address): ...
+def test_shared_second(client): ...
+def test_shared_by_autouse_only(): ...
+"""
+
+    printed = run(with_suite(tmp_path, addition), "--leto-races", "--leto-seeds=1", "-kshared")
+
+    assert "2 searched (0 with a race), 1 without a thread, 0 could not be searched" in printed
 
 
 def test_xdist_and_coverage_work_through_a_fresh_process(tmp_path):
