@@ -8,6 +8,7 @@ from tests.support.pages import DOCS
 
 GUARANTEES_WORDS_MAX = 1_200
 PATH_WORDS_MAX = 11_000
+MANUAL_WORDS_MAX = 95_000
 ADVICE = "move rare cases to a page of limits; see 'The manual' in CONTRIBUTING.md"
 
 PAGES_BY_PATH = {
@@ -37,3 +38,9 @@ def test_a_reading_path_is_short(goal):
     }
 
     assert sum(words.values()) <= PATH_WORDS_MAX, f"{ADVICE}: {words}"
+
+
+def test_the_whole_manual_is_short():
+    words = sum(count_words(page) for page in DOCS.rglob("*.md"))
+
+    assert words <= MANUAL_WORDS_MAX, "replace what another page or a docstring says with a link"
