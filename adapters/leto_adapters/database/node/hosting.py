@@ -45,7 +45,7 @@ class Host:
         """Use these settings from the next start on. The host must not be started."""
         self.settings = settings
         if needs_thread():
-            self.node = NodeThread(settings, self)
+            self.node = NodeThread(settings, self.on_store_seen)
         else:
             self.node = ProcessClient(settings, self._restart, self.on_store_seen)
 
@@ -58,7 +58,7 @@ class Host:
                 self.node.start()
             except CannotLaunch as error:
                 self.node.stop()
-                self.node = NodeThread(self.settings, self)
+                self.node = NodeThread(self.settings, self.on_store_seen)
                 self.node.start()
                 logs.log(
                     LogLevel.WARNING,

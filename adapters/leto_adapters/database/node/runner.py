@@ -1,6 +1,7 @@
 """The task that runs a host's node, in a process or in a thread, and restarts it after an error."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final, NoReturn
 
@@ -25,12 +26,24 @@ _POLL_INTERVAL_S: Final = 0.05
 class NodeRunner:
     """The runner of the node with these settings.
 
+    Args:
+        settings: The node's settings.
+        has_own_process: False if it runs in a thread of the application.
+        on_new_store: Called from any thread with the name of each store that the node opens.
+
     Attributes:
         failure: Why the node has stopped or could not start, until the next attempt to run it.
     """
 
-    def __init__(self, settings: NodeSettings, *, has_own_process: bool) -> None:
+    def __init__(
+        self,
+        settings: NodeSettings,
+        *,
+        has_own_process: bool,
+        on_new_store: Callable[[str], None] = lambda _name: None,
+    ) -> None:
         self.failure: str | None = None
+        self._on_new_store = on_new_store
         self._settings = settings
         self._has_own_process = has_own_process
         self._machine: PageMachine | None = None
@@ -101,6 +114,7 @@ class NodeRunner:
 
     async def _run(self) -> NoReturn:
         self._machine, self._directory_error = PageMachine(), ""
+        self._machine.on_new_store = self._on_new_store
         try:
             self._settings.record()
             proxy = ServiceProxy()

@@ -6,6 +6,7 @@ stay connected to its socket, and try for the lock when that closes.
 
 import asyncio
 import threading
+from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Final
 
@@ -17,11 +18,16 @@ _DELAY_AFTER_FORK_S: Final = 1.0  # a server forks its workers one after the oth
 
 
 class NodeThread:
-    """The thread that runs a node, or waits to take it over from another process."""
+    """The thread that runs a node, or waits to take it over from another process.
 
-    def __init__(self, settings: NodeSettings, owner: object) -> None:
-        self._owner = owner  # it must live as long as the thread, and in a simulation no longer
-        self._runner = NodeRunner(settings, has_own_process=False)
+    Args:
+        settings: The settings with which it runs the node.
+        on_store_seen: Called with the name of each store that the node opens in this process. Its
+            object must live as long as the thread, and in a simulation no longer.
+    """
+
+    def __init__(self, settings: NodeSettings, on_store_seen: Callable[[str], None]) -> None:
+        self._runner = NodeRunner(settings, has_own_process=False, on_new_store=on_store_seen)
         self._thread: threading.Thread | None = None
         self._task: asyncio.Task[None] | None = None
         self._is_wanted = False  # true once a connection waits for the node
