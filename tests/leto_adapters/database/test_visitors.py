@@ -5,6 +5,7 @@ from concurrent.futures import Future
 
 import pytest
 
+from leto.server.log import errors
 from leto.server.node_info import NodeInfo
 from leto_adapters.commands import recover, remove, send, status, upgrade
 from leto_adapters.database.node import visitors
@@ -171,8 +172,41 @@ def test_hosts_that_list_only_each_other_keep_their_votes(new_cluster, monkeypat
     wait_for_role(site, VOTER, 3)
 
 
-def test_another_absent_learner_fails_the_status(site):
+def test_a_listed_host_that_took_itself_for_a_visitor_keeps_its_vote(site, monkeypatch):
+    monkeypatch.setattr(visitors, "_REPLY_TIMEOUT_S", 30)
+    with monkeypatch.context() as patches:
+        patches.setattr(visitors, "answer", lambda *_: errors.LOADING)  # as 0.8 does
+        values(site.start(JOB).connect(JOB))
+        wait_for(lambda: visitors.read_state(site.directories[JOB]) is visitors.State.VISITOR)
+        for host in range(3):
+            site.stop(host)
+            values(site.start(host, peers=site.addresses).connect(host))
+    values(site.connect(JOB))
+
+    site.stop(JOB)
+
+    assert visitors.State.HOST is visitors.read_state(site.directories[JOB])
+    wait_for_role(site, VOTER)
+
+
+@pytest.mark.parametrize("priority", [None, 0])
+def test_another_absent_learner_fails_the_status(site, priority):
+    site.start(JOB, role="learner", priority=priority).connect(JOB).execute("update t set v = 8")
+    site.stop(JOB)
+
+    assert 1 == status.main([site.addresses[0]])
+
+
+@pytest.mark.xfail(
+    reason="leto status takes a database's absent learner for a finished job if RAFT PRIORITY or"
+    " release 0.8 has given it priority 0; give it priority 1",
+    raises=AssertionError,
+)
+def test_an_absent_learner_to_which_an_operator_gave_priority_0_fails_the_status(site):
     visit(site, role="learner")
+    request = ["-a", site.addresses[0], "RAFT", "PRIORITY", name_of(site, JOB), "0"]
+    wait_for(lambda: send.main(request) == 0)
+    wait_for_role(site, AWAY)
 
     assert 1 == status.main([site.addresses[0]])
 

@@ -6,7 +6,7 @@ starts. A node is a visitor if it has joined at least three voters, has no `role
 own `peers` nor those of the leader list it.
 
 A learner of the database that has priority 0 is not expected to run. Every release can store that,
-so it needs no command level.
+so it needs no command level. A node with `role="learner"` therefore never asks for that priority.
 
 Invariants:
     1. A node that has given up its vote has the state `NEW` or `VISITOR` in its directory, until it
@@ -24,20 +24,21 @@ from typing import Any, Final
 from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.resp import ErrorReply, Reply, Request
 from leto.server.addresses import parse_address
+from leto.server.log import errors
 from leto.server.log.cluster_view import VISITOR_PRIORITY, is_marked_as_visitor
 from leto.server.program import NotDone
 from leto.server.world import LogLevel
 from leto.wire import NO_CLUSTER
 from leto_adapters import logs
 from leto_adapters.database.node.preparation import has_log
-from leto_adapters.database.node.settings import NodeSettings
+from leto_adapters.database.node.settings import DEFAULT_PRIORITY, NodeSettings
 from leto_adapters.database.node.write_lock import send_to_leader
 from leto_adapters.replicated.hooks import MachineHooks
 from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.stored_files.atomic import replace_file
 
 COMMAND: Final = b"VISITOR"
-"""The question how the leader sees an address and a name. Older leaders reply with an error."""
+"""The question how the leader sees an address and a name. Older leaders reply `LOADING`."""
 
 _LISTED: Final = b"listed"  # in the leader's `peers`
 _NEEDED: Final = b"needed"  # the other voters are too few
@@ -45,7 +46,6 @@ _MAY_LEAVE: Final = b"may-leave"
 
 _STATE_FILE: Final = "joined-as"
 _OTHER_VOTERS_MIN: Final = 3  # fewer could not lose a host
-_DEFAULT_PRIORITY: Final = 1
 _EXIT_TIMEOUT_S: Final = 1.5
 _ARRIVAL_TIMEOUT_S: Final = 0.25  # after this, a new node that is stopping asks the leader instead
 _REPLY_TIMEOUT_S: Final = 0.5
@@ -159,7 +159,7 @@ class OwnVote:
     async def _restore_vote(self, member: Member) -> None:
         priority = self._settings.priority
         if member.priority == VISITOR_PRIORITY != priority:
-            await self._change(b"PRIORITY", b"%d" % (priority or _DEFAULT_PRIORITY))
+            await self._change(b"PRIORITY", b"%d" % (priority or DEFAULT_PRIORITY))
         if member.role is MemberRole.LEARNER and self._settings.role != "learner":
             await self._change(b"ROLE", b"VOTER")
 
@@ -186,8 +186,21 @@ class OwnVote:
                 await self._change(b"ROLE", b"LEARNER")
                 return
         if self._state is State.VISITOR and self._has_enough_other_voters:
+            # At the start, the leader may have been silent, of an older release, or this node.
+            if await self._is_listed_by_other_leader():
+                with suppress(OSError):  # then it asks again at its next start
+                    self._record(State.HOST)
+                return
             await self._change(b"ROLE", b"LEARNER")
             await self._change(b"PRIORITY", b"%d" % VISITOR_PRIORITY)
+
+    async def _is_listed_by_other_leader(self) -> bool:
+        while True:
+            await self._give_up_leadership()
+            reply = None if self._node.is_leader else await self._ask_leader()
+            if isinstance(reply, bytes) or reply == errors.LOADING:
+                return reply == _LISTED
+            await asyncio.sleep(_POLL_S)
 
     def _warn_if_still_expected(self) -> None:
         member = self._own_member
@@ -224,13 +237,16 @@ class OwnVote:
     async def _change(self, subcommand: bytes, value: bytes) -> None:
         """Repeat a subcommand of RAFT for this node until another node has committed it."""
         while True:
-            if self._node.is_leader:
-                with suppress(NotDone):
-                    await self._node.transfer_leadership()
+            await self._give_up_leadership()
             reply = await self._send(b"RAFT", subcommand, self._node.name.encode(), value)
             if reply is not None and not isinstance(reply, ErrorReply):
                 return
             await asyncio.sleep(_RETRY_S)
+
+    async def _give_up_leadership(self) -> None:
+        if self._node.is_leader:
+            with suppress(NotDone):
+                await self._node.transfer_leadership()
 
     async def _ask_leader(self) -> Reply:
         return await self._send(COMMAND, self._address.encode(), self._node.name.encode())
