@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 import attrs
 
+from leto_sim.api.hypothesis_settings import adapt_calling_test
 from leto_sim.class_check.callers import needs_event_loop
 from leto_sim.class_check.calls import Call, has_strategy, is_strategy, name_of, to_call
 from leto_sim.class_check.cancellations import find_cancellation_bug
@@ -112,6 +113,7 @@ def check_class(
             "check_class cannot run inside a simulation, which also imports your modules: call it"
             " in a test without @world.test"
         )
+    adapt_calling_test()
     kinds = [against] if isinstance(against, str) else list(against)
     if not kinds or not _KINDS.keys() >= set(kinds):
         raise ValueError(f"against must name some of {', '.join(_KINDS)}, but is {against!r}")
