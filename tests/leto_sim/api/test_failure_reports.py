@@ -3,12 +3,14 @@
 import re
 from collections import Counter
 from textwrap import dedent
+from types import SimpleNamespace
 
 import attrs
 import pytest
 from hypothesis import HealthCheck, settings, stateful
 from hypothesis import strategies as st
 
+from leto_adapters.stored_files.backup_file import write_backup
 from leto_sim import (
     ClusterStateMachine,
     CommandWorkload,
@@ -16,14 +18,17 @@ from leto_sim import (
     MachineBroken,
     SimulationFailed,
     check_machine,
+    replay_commands,
     simulate,
 )
 from leto_sim.api.pytest_report import FailureReport
 from leto_sim.levels import run_scenario
+from leto_sim.lincheck import IMPOSSIBLE, Model
 from leto_sim.scenario_files import read_scenario
 from leto_sim.workloads.classes import ClassAdapter
 from tests.support import mistakes
 from tests.support.mistakes import QUEUE_COMMANDS, Bank, Queue
+from tests.support.programs import load, started
 
 pytestmark = pytest.mark.extended
 
@@ -176,6 +181,115 @@ def test_simulate_names_the_commands(mistake, work, tmp_path):
 @pytest.mark.parametrize("mistake", cases(WITHOUT_FAULTS, MINTING, POPS_NOTHING))
 def test_simulate_names_the_commands_that_servers_have_applied(mistake, work, tmp_path):
     check_simulate(mistake, "server", work, tmp_path)
+
+
+class QueueModel(Model):
+    def initial(self):
+        return Queue().snapshot()
+
+    def step(self, state, operation):
+        queue = Queue()
+        queue.restore(state)
+        result = queue.apply(operation.command.command)
+        is_right = operation.returned is None or result == operation.result
+        return queue.snapshot() if is_right else IMPOSSIBLE
+
+
+class PopsTheNewest(Queue):
+    def apply(self, command):
+        if command == b"pop":
+            self.items.reverse()
+        return super().apply(command)
+
+
+@pytest.mark.parametrize("level", ["node", pytest.param("server", marks=pytest.mark.thorough)])
+def test_a_result_that_the_model_rejects_is_reduced_to_commands(level, tmp_path):
+    workload = CommandWorkload(commands=QUEUE_COMMANDS, model=QueueModel())
+    result = simulate(PopsTheNewest, level=level, seed=1, events=700, workload=workload)
+
+    report = FailureReport(path=tmp_path / "it").describe(SimulationFailed(result), None)
+
+    assert result.violation.title in report
+    assert 3 <= len(LISTED_COMMAND.findall(report)) <= 5, report
+    with pytest.raises(MachineBroken, match="the model rejects the result of command"):
+        run_printed_test(report, PopsTheNewest=PopsTheNewest, QueueModel=QueueModel)
+    run_printed_test(report, PopsTheNewest=Queue, QueueModel=QueueModel)
+
+
+def test_a_replay_takes_either_invariants_or_a_model():
+    with pytest.raises(ValueError, match="invariants and a model"):
+        replay_commands(Queue, [], invariants=COUNTS_POPS.invariants, model=QueueModel())
+
+
+@pytest.mark.xfail(
+    reason="the printed test names an invariant that another function has returned by its inner"
+    " name; replace that name with your own call",
+    raises=NameError,
+)
+def test_the_printed_test_runs_with_an_invariant_that_is_a_closure():
+    def at_most(count):
+        def has_few_items(cluster):
+            return all(len(node.machine.items) <= count for node in cluster.running)
+
+        return has_few_items
+
+    with pytest.raises(MachineBroken) as broken:
+        check_machine(Queue, QUEUE_COMMANDS, invariants=[Invariant("few", at_most(0))])
+
+    with pytest.raises(MachineBroken):
+        run_printed_test(str(broken.value), at_most=at_most)
+
+
+# --- mistakes in a deploy ---
+
+APP = "class App(Machine):\n x: {}\n @command\n def go(self, n: int): self.x = {}"
+
+
+def check_printed_deploy(old, new, **options):
+    """Check that the printed test fails for `new` and passes for `old`, and return the report."""
+    with pytest.raises(MachineBroken) as broken:
+        check_machine(new, **{"earlier": old, **options})
+    report, names = str(broken.value), {old.__module__: SimpleNamespace(App=old)}
+
+    with pytest.raises(MachineBroken, match="with its earlier version"):
+        run_printed_test(report, App=new, **names)
+    run_printed_test(report, App=old, **names)
+    return report
+
+
+def test_a_failed_deploy_prints_a_test_with_its_calls():
+    old, new = (load(APP.format("int", value))["App"] for value in ("n", "abs(n)"))
+
+    report = check_printed_deploy(old, new, examples=10)
+
+    assert re.search(r"earlier_commands=\[encoded_calls\(\w+\.App\)\.go\(-\d\)\]", report), report
+
+
+def test_a_deploy_that_only_calls_of_the_new_version_break_prints_a_test():
+    old, new = (load(APP.format("int", value))["App"] for value in ("n", "abs(n)"))
+
+    assert "earlier_commands=[]" in check_printed_deploy(old, new, earlier_commands=[], examples=10)
+
+
+def test_a_failed_cluster_of_both_versions_prints_a_test():
+    old, new = (load(APP.format("int", f"min(self.x + 1, {n})"))["App"] for n in (3, 4))
+
+    report = check_printed_deploy(
+        old, new, earlier_commands=[b'["go",[1]]'], examples=1, events=500
+    )
+
+    assert "in a cluster" in report
+
+
+def test_an_unreadable_backup_prints_a_test(tmp_path):
+    old, new = (load(APP.format(*each))["App"] for each in [("str", "str(n)"), ("int", "n")])
+    node = started(old())
+    node.deployment.own_name = "a"
+    node.begin(node.deployment.announcement(), 1_000)
+    node.commands.perform(b'["go",[1]]')
+    write_backup(tmp_path / "backup", [{}], [(0, chunk) for chunk in node.snapshot(100)])
+
+    check_printed_deploy(old, new, earlier=tmp_path / "backup", examples=1)
 
 
 # --- mistakes that need faults ---

@@ -25,6 +25,7 @@ from leto_sim.checkers import state_machine
 from leto_sim.runs import cluster_system
 from leto_sim.search.interface import Outcome, ShrinkableTest
 from leto_sim.search.shrinking import Budget, Shrunk, shrink, without_chunks
+from leto_sim.workloads import LINEARIZABILITY, CommandWorkload
 from leto_sim.workloads.classes import AnyFactory, command_table_of
 from leto_sim.world.result import PropertyViolated
 
@@ -118,6 +119,9 @@ def reduce_to_commands(
     if whole.invariants:
         rules, positions = (name,), dict.fromkeys(len(commands) // n for n in _RESTORE_DIVISORS)
         replays += [attrs.evolve(whole, restore_after=position) for position in positions]
+    elif name == LINEARIZABILITY and type(workload := result.parts.workload) is CommandWorkload:
+        # A subclass may check the commands of each key on their own.
+        rules, replays = (name,), [attrs.evolve(whole, model=workload.model)]
     outcomes = map(test.run, replays if rules else ())
     failed = next((each for each in outcomes if each.run and each.run.rule in rules), None)
     if failed is None:

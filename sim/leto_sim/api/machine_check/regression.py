@@ -7,8 +7,9 @@ import attrs
 from leto_sim.api.hypothesis_settings import adapt_calling_test
 from leto_sim.api.machine_check.replay import NODES, Replay
 from leto_sim.api.machine_check.report import MachineBroken, name_of, notation_of
+from leto_sim.lincheck.model import Model
 from leto_sim.runs.invariants import Invariant
-from leto_sim.workloads import check_commands
+from leto_sim.workloads import Request, check_commands
 from leto_sim.workloads.classes import AnyFactory
 
 
@@ -18,30 +19,33 @@ def replay_commands(
     *,
     times_ms: Sequence[int] = (),
     invariants: Sequence[Invariant] = (),
+    model: Model[Request, object] | None = None,
     nodes: int = NODES,
     restore_after: int | None = None,
     watches_calls: bool = True,
 ) -> None:
     """Test one list of commands without faults. A report prints this call for its own commands.
 
-    With `invariants`, a cluster applies the commands in order. Without them, the list gets the
-    tests that `check_machine` gives each of its lists: restores at all positions, and processes
-    with other hash seeds.
+    With `invariants`, a cluster applies the commands in order. With a `model`, one machine does.
+    Otherwise the list gets the tests that `check_machine` gives each of its lists: restores at all
+    positions, and processes with other hash seeds.
 
     Args:
         machine: A factory of state machines, such as the class.
         commands: The commands. For a class with `@command`, see `encoded_calls`.
         times_ms: The `now_ms` of a `Machine` at each command. By default, it does not advance.
         invariants: Your own properties to check in the cluster.
-        nodes: The number of nodes in that cluster.
+        model: A model that must accept the results, as for `CommandWorkload`.
+        nodes: The number of nodes in the cluster.
         restore_after: The number of commands after which one of its nodes restarts from a snapshot.
-        watches_calls: Without `invariants`, whether it is an error if `apply` reads a clock or a
-            random source.
+        watches_calls: Without `invariants` or a `model`, whether it is an error if `apply` reads a
+            clock or a random source.
 
     Raises:
         MachineBroken: The commands have revealed a failure.
         TypeError: A command is not `bytes`.
-        ValueError: `times_ms` or `restore_after` does not fit the commands, or there is no node.
+        ValueError: `times_ms` or `restore_after` does not fit the commands, there is no node, or
+            both `invariants` and `model` are given.
     """
     adapt_calling_test()
     check_commands(commands)
@@ -51,11 +55,14 @@ def replay_commands(
         raise ValueError(f"restore_after={restore_after}: it must be from 0 to {len(commands)}")
     if nodes < 1:
         raise ValueError(f"nodes={nodes}: a cluster needs at least one node")
+    if invariants and model is not None:
+        raise ValueError("invariants and a model need a call of replay_commands each")
     replay = Replay(
         machine=machine,
         commands=tuple(commands),
         times_ms=tuple(times_ms),
         invariants=tuple(invariants),
+        model=model,
         nodes=nodes,
         restore_after=restore_after,
         watches_calls=watches_calls,

@@ -1,9 +1,11 @@
 """One given list of commands, without faults: for shrinking, and for regression tests.
 
-With invariants, a cluster of Raft cores applies the commands one by one. Without them, the list
-gets a `MachineTrial`.
+With invariants, a cluster of Raft cores applies the commands one by one. With a model, one
+machine applies them, and the model must accept its results. Otherwise the list gets a
+`MachineTrial`.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final, Self
@@ -16,12 +18,15 @@ from leto_sim.api.machine_check.other_processes import HashSeedProcesses, locate
 from leto_sim.api.machine_check.trial import Finding, MachineTrial, RuleBroken
 from leto_sim.api.simulated_cluster import MANUAL_WORKLOAD
 from leto_sim.checkers.state_machine import content_of
+from leto_sim.lincheck import check_history
+from leto_sim.lincheck.model import Model, Operation, Verdict
 from leto_sim.runs.answers import Answer
 from leto_sim.runs.cluster_system import SlowChecks
 from leto_sim.runs.invariants import Invariant, check_invariant
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.systems.cores.system import CoreSystem
+from leto_sim.workloads import LINEARIZABILITY, Propose, Request
 from leto_sim.workloads.classes import AnyFactory
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS
@@ -41,6 +46,7 @@ class Replay:
     commands: tuple[bytes, ...]
     times_ms: tuple[int, ...] = ()
     invariants: tuple[Invariant, ...] = ()
+    model: Model[Request, object] | None = None
     nodes: int = NODES
     restore_after: int | None = None
     watches_calls: bool = False
@@ -63,6 +69,8 @@ class Replay:
         factory = as_bytes_factory(self.machine, times_ms=times_ms)
         if self.invariants:
             return _ClusterReplay(self, factory).run()
+        if self.model is not None:
+            return _compare_with_model(factory, self.commands, self.model)
         must_repeat = (self.watches_calls or in_other_processes) and is_deterministic(self.machine)
         is_short = len(self.commands) <= _SHORT_LIST_MAX
         trial = MachineTrial(
@@ -83,6 +91,32 @@ class Replay:
         except RuleBroken as broken:
             return broken.finding
         return None
+
+
+def _compare_with_model(
+    factory: Factory, commands: tuple[bytes, ...], model: Model[Request, object]
+) -> Finding | None:
+    """Apply the commands one after the other, and return the first result that a model rejects."""
+    results = tuple(map(factory().apply, commands))
+    history = [
+        Operation[Request, object](
+            key=None, command=Propose(command), invoked=2 * i, returned=2 * i + 1, result=result
+        )
+        for i, (command, result) in enumerate(zip(commands, results, strict=True))
+    ]
+
+    def is_rejected(count: int) -> bool:
+        return check_history(history[:count], model).verdict is Verdict.ILLEGAL
+
+    if not is_rejected(len(history)):
+        return None
+    count = bisect_left(range(len(history)), x=True, key=is_rejected)
+    return Finding(
+        rule=LINEARIZABILITY,
+        what=f"the model rejects the result of command {count}",
+        commands=commands[:count],
+        results=results[:count],
+    )
 
 
 class _ClusterReplay:

@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
+from os import PathLike, fspath
 from textwrap import indent
-from typing import Final
+from typing import Any, Final
 
 import attrs
 from hypothesis.internal.reflection import get_pretty_function_description
@@ -13,6 +14,7 @@ from leto_sim.api.machine_check.log_time import seeded_times
 from leto_sim.api.machine_check.reduction import Reduced
 from leto_sim.api.machine_check.replay import NODES, Replay
 from leto_sim.api.machine_check.trial import Finding
+from leto_sim.lincheck.model import Model
 from leto_sim.reports.notation import MachineNotation
 from leto_sim.reports.python_source import format_value
 from leto_sim.runs.invariants import Invariant
@@ -81,6 +83,8 @@ def _describe(replay: Replay, finding: Finding) -> str:
             arguments.append(f"nodes={replay.nodes}")
         if replay.restore_after is not None:
             arguments.append(f"restore_after={replay.restore_after}")
+    elif replay.model is not None:
+        arguments.append(f"model={_format_model(replay.model)}")
     elif not replay.watches_calls:
         arguments.append("watches_calls=False")
     return f"{text}\n\n{format_test('replay_commands', replay.machine, arguments)}"
@@ -104,11 +108,39 @@ def format_test(function: str, machine: AnyFactory, arguments: Sequence[str]) ->
     if any("Invariant(" in argument for argument in arguments):
         names.insert(0, "Invariant")
     if any("calls." in argument for argument in arguments) and as_class_factory(machine):
-        names.append("encoded_calls")
         lines.append(f"calls = encoded_calls({machine_code})")
+    if any("encoded_calls(" in code for code in (*lines, *arguments)):
+        names.append("encoded_calls")
     lines.append(_enclose(f"{function}(", [machine_code, *arguments], ")"))
     code = "\n".join([f"from leto_sim import {', '.join(sorted(names))}", *lines])
     return f"as a test:\n{indent(code, '    ')}"
+
+
+def format_upgrade_test(
+    newer: AnyFactory,
+    earlier: AnyFactory | str | PathLike[str],
+    earlier_commands: Iterable[bytes] | None,
+    other_arguments: Sequence[str],
+) -> str:
+    """Return the code of a call of `check_machine` that tests a deploy."""
+    if isinstance(earlier, str | PathLike):
+        code = format_value(fspath(earlier))
+        calls: Iterable[str] = map(repr, earlier_commands or ())
+    else:
+        code = format_object(earlier)
+        if code == format_object(newer):  # the two versions of a class often have the same name
+            code = f"{earlier.__module__}.{code}"
+        calls = _format_commands(earlier, earlier_commands or (), f"encoded_calls({code})")
+    arguments = [*other_arguments, f"earlier={code}"]
+    if earlier_commands is not None:
+        arguments.append(f"earlier_commands={_format_list(calls)}")
+    return format_test("check_machine", newer, arguments)
+
+
+def _format_model(model: Model[Any, Any]) -> str:
+    if type(model).__repr__ is not object.__repr__:
+        return format_value(model)
+    return f"{type(model).__name__}({'...' if getattr(model, '__dict__', None) else ''})"
 
 
 def format_object(value: object) -> str:
@@ -118,11 +150,13 @@ def format_object(value: object) -> str:
 
 def format_commands_argument(machine: AnyFactory, commands: Iterable[bytes]) -> str:
     """Return the code of a list of commands. Those of a class are calls of the object `calls`."""
+    return _format_list(_format_commands(machine, commands, "calls"))
+
+
+def _format_commands(machine: AnyFactory, commands: Iterable[bytes], encoder: str) -> Iterator[str]:
     notation = notation_of(machine)
-    return _format_list(
-        repr(command) if (call := notation.call(command)) is None else f"calls.{call}"
-        for command in commands
-    )
+    for command in commands:
+        yield repr(command) if (call := notation.call(command)) is None else f"{encoder}.{call}"
 
 
 def format_invariants_argument(invariants: Iterable[Invariant]) -> str:
