@@ -133,7 +133,9 @@ class PeerDiscovery:
             # A node keeps its -join addresses after a shard split.
             self._mark_confirmed(address)
             return
-        if self._own_membership.is_of_other_cluster(result.cluster_id):
+        # Its shard may come from a split that this one has missed. A later round will show that.
+        may_be_new_shard = result.is_loading_shards and bool(self._identity.known_shard_ids)
+        if not may_be_new_shard and self._own_membership.is_of_other_cluster(result.cluster_id):
             join = self._identity.settings.wording.option("join")
             self._cluster_mismatch.on_detected(
                 result.cluster_id, address, f"it answers at an address in {join}"

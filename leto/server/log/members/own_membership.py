@@ -101,9 +101,7 @@ class OwnMembership:
         if status.lag and status.leader not in (None, status.node_id):
             return False
         known = {NO_CLUSTER, identity.cluster_id, *identity.known_shard_ids}
-        # A leader may have truncated the log since the start.
-        required_index = min(identity.shard_ids_known_at_index, status.last_log.index)
-        knows_all = status.last_applied >= required_index and not identity.has_missing_shards
+        knows_all = identity.has_loaded_shard_ids(status) and not identity.has_missing_shards
         return knows_all and cluster_id not in known
 
     def is_removed(self, node_id: NodeId) -> bool:
