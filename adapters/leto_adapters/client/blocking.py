@@ -16,7 +16,7 @@ T = TypeVar("T")
 if TYPE_CHECKING:
     from leto_adapters.client.primitives import Job, Queue
 
-    class _BlockingQueue(BlockingProxy[Queue[T]]):
+    class BlockingQueue(BlockingProxy[Queue[T]]):
         """The type of the proxy for a `Queue`."""
 
         def job(
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
             """Return a context manager that claims the next job; see `Queue.job`."""
 
 
-class _BlockingCluster(BlockingProxy[Cluster]):
+class BlockingCluster(BlockingProxy[Cluster]):
     """The proxy for a `Cluster`."""
 
     if TYPE_CHECKING:  # at run time, `__getattr__` forwards these like any other
@@ -40,7 +40,7 @@ class _BlockingCluster(BlockingProxy[Cluster]):
         ) -> BlockingContext[int]:
             """Return a context manager that leads an election; see `Cluster.lead`."""
 
-        def queue(self, name: str, kind: type[T]) -> _BlockingQueue[T]:
+        def queue(self, name: str, kind: type[T]) -> BlockingQueue[T]:
             """Return the job queue that is stored in the key `name`; see `Cluster.queue`."""
 
 
@@ -51,7 +51,7 @@ def connect_blocking(
     name: str | None = None,
     patience_s: float = DEFAULT_TIMEOUT_S,
     **options: Any,  # noqa: ANN401 - passed to redis-py
-) -> Iterator[_BlockingCluster]:
+) -> Iterator[BlockingCluster]:
     """Connect to a cluster for the duration of a `with` block.
 
     Args:
@@ -71,4 +71,4 @@ def connect_blocking(
     loop = LoopThread(RuntimeError("the connection was closed"))
     with closing(loop):
         cluster = loop.open(connect(addresses, name=name, patience_s=patience_s, **options))
-        yield _BlockingCluster(cluster, loop)
+        yield BlockingCluster(cluster, loop)
