@@ -41,7 +41,7 @@ CASES = {
     "archive": (Path("kept"), "kept", "services.archive.directory.name", "kept"),
     "archive_keep": ("2h", "2h", "services.archive.retention_ms", 7_200_000),
     "priority": (0, "0", "settings.priority", 0),
-    "role": ("learner", "learner", "settings.role", MemberRole.LEARNER),
+    "role": ("voter", "voter", "settings.role", MemberRole.VOTER),
     "repair": (False, "no", "settings.repairs", False),
     "pass_over": ([5, 8], "5,8", "settings.pass_over", (5, 8)),
 }

@@ -197,6 +197,15 @@ def test_another_absent_learner_fails_the_status(site, priority):
     assert 1 == status.main([site.addresses[0]])
 
 
+def test_a_learner_with_priority_0_has_it_once_it_is_promoted(site):
+    values(site.start(JOB, role="learner", priority=0).connect(JOB))
+    request = ["-a", site.addresses[0], "RAFT", "ROLE", name_of(site, JOB), "VOTER"]
+
+    wait_for(lambda: send.main(request) == 0)
+
+    wait_for_role(site, ("voter", 0))
+
+
 @pytest.mark.xfail(
     reason="leto status takes a database's absent learner for a finished job if RAFT PRIORITY or"
     " release 0.8 has given it priority 0; give it priority 1",

@@ -6,7 +6,8 @@ starts. A node is a visitor if it has joined at least three voters, has no `role
 own `peers` nor those of the leader list it.
 
 A learner of the database that has priority 0 is not expected to run. Every release can store that,
-so it needs no command level. A node with `role="learner"` therefore never asks for that priority.
+so it needs no command level. A node with `role="learner"` therefore asks for that priority only
+once an operator has made it a voter.
 
 Invariants:
     1. A node that has given up its vote has the state `NEW` or `VISITOR` in its directory, until it
@@ -51,6 +52,7 @@ _ARRIVAL_TIMEOUT_S: Final = 0.25  # after this, a new node that is stopping asks
 _REPLY_TIMEOUT_S: Final = 0.5
 _RETRY_S: Final = 0.1
 _POLL_S: Final = 0.02
+_PROMOTION_POLL_S: Final = 0.5
 
 
 class State(StrEnum):
@@ -110,6 +112,8 @@ class OwnVote:
         """Get a visitor's vote during the block, and give it up at the end."""
         self._node = node
         tasks = [arrival := asyncio.create_task(self._arrive())]
+        if self._settings.role == "learner" and self._settings.priority == VISITOR_PRIORITY:
+            tasks.append(asyncio.create_task(self._follow_role_with_priority()))
         try:
             yield
         finally:
@@ -162,6 +166,16 @@ class OwnVote:
             await self._change(b"PRIORITY", b"%d" % (priority or DEFAULT_PRIORITY))
         if member.role is MemberRole.LEARNER and self._settings.role != "learner":
             await self._change(b"ROLE", b"VOTER")
+
+    async def _follow_role_with_priority(self) -> None:
+        """Give this node the priority 0 of its settings whenever it becomes a voter."""
+        was_voter = False
+        while True:
+            await asyncio.sleep(_PROMOTION_POLL_S)
+            if (member := self._own_member) is not None and member.is_voter != was_voter:
+                was_voter = member.is_voter
+                priority = VISITOR_PRIORITY if was_voter else DEFAULT_PRIORITY
+                await self._change(b"PRIORITY", b"%d" % priority)
 
     # --- the stop ------------------------------------------------------------------------
 
