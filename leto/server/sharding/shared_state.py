@@ -50,6 +50,7 @@ from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import PendingAdminReply
+from leto.server.log.preconditions import ANY_LEVEL, only_level
 from leto.server.sharding.calls import ProxyRequest, ShardCall, call_in_parallel
 from leto.server.sharding.routes import ConnectionPool, Routes
 
@@ -384,7 +385,10 @@ class SharedStateSync:
         """Execute a RAFT SHARED request, now that this node has applied all earlier changes."""
         outcome = self._log_request_or_reply(pending.requests[0][2:])
         if isinstance(outcome, tuple):
-            self._log.batches.submit([outcome], pending.reply)
+            view = self._log.admission.cluster_view
+            assert view is not None, "a node that is loading rejects the request"
+            in_this_shard = attrs.evolve(only_level(ANY_LEVEL), cluster_id=view.identity.cluster_id)
+            self._log.batches.submit([outcome], pending.reply, preconditions=in_this_shard)
         else:
             pending.reply(outcome)
 
