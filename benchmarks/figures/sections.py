@@ -42,7 +42,7 @@ _PROSE_COLUMNS: Final = 100
 
 @attrs.frozen(kw_only=True)
 class Header:
-    """What was measured, when, and on what."""
+    """The version, date and machine of a measurement."""
 
     version: str
     commit: str

@@ -1,4 +1,4 @@
-"""What the analysis of a machine's class has found, so that further instances need not repeat it.
+"""A cache for the analysis of a machine's class, so that further instances need not repeat it.
 
 The results refer to their class, which a weak dictionary would then keep alive. So they are stored
 in the class itself, and are freed with it.

@@ -1,4 +1,4 @@
-"""What a user must read before production stays short; CONTRIBUTING says where the rest belongs."""
+"""The reading paths of the manual stay short; CONTRIBUTING says where other text belongs."""
 
 import re
 

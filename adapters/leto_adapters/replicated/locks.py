@@ -108,7 +108,7 @@ class _Line:
 
     @property
     def lacks_release_time(self) -> bool:
-        """True if a lingering place is ahead, and nobody has recorded when the lock became free.
+        """True if a lingering place is ahead, and the time of the lock's release is unknown.
 
         The last holder runs an earlier release, or has not seen that place in time.
         """

@@ -18,7 +18,7 @@ from leto.server.host.secret import ClusterSecret
 
 
 class Permissions:
-    """What one user may do at this node.
+    """The permissions of one user at this node.
 
     Args:
         name: The user's name.

@@ -45,7 +45,7 @@ def refuse_connections() -> None:
 
 
 def contain() -> None:
-    """Cut the calling process off from the terminal, the network and coverage tools, for good."""
+    """Permanently disconnect this process from the terminal, the network and coverage tools."""
     dispatcher.BLOCKED_LIMIT_S, dispatcher.BUSY_LIMIT_S = BLOCKED_LIMIT_S, BUSY_LIMIT_S
     renew_time_limits()
     sys.settrace(None)

@@ -1,4 +1,4 @@
-"""What a child process is asked to do, and what it answers. Both are files in its directory."""
+"""The job of a child process, and its result. Both are files in the job's directory."""
 
 import json
 import os
@@ -20,7 +20,7 @@ _CANCELLED: Final = "cancelled"
 
 
 class Status(StrEnum):
-    """What has become of a test that passed its ordinary run."""
+    """The outcome of the search for a test that passed its ordinary run."""
 
     PASSED = "passed"
     FAILED = "failed"

@@ -60,7 +60,7 @@ class _Unavailable:
 
 @attrs.define(eq=False)
 class _OrdinaryRun:
-    """What the ordinary run of a test has shown.
+    """The record of a test's ordinary run.
 
     Attributes:
         is_simulation: Whether the test has used Leto's simulator itself.

@@ -1,4 +1,4 @@
-"""What a type checker knows about the blocking `lock`, `lead` and `job` of both libraries."""
+"""The declared types of the blocking `lock`, `lead` and `job` of both libraries."""
 
 import pytest
 

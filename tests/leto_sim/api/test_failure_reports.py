@@ -1,4 +1,4 @@
-"""What each tool reports for the mistakes that users make, and how much work it needs for that."""
+"""Each tool's reports of the mistakes that users make, and the work that these reports take."""
 
 import re
 from collections import Counter

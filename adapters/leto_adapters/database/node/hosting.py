@@ -87,7 +87,7 @@ class Host:
         self._store_readers[next(self._reader_numbers)] = reader
 
     def on_store_seen(self, name: str) -> None:
-        """Note the node's store. The disk space of an older one returns once nobody has it open."""
+        """Record the node's store, and close older ones so that their disk space is freed."""
         if name != self._store_name:
             self._store_name = name
             for reference in self._store_readers.valuerefs():
