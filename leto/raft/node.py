@@ -354,8 +354,8 @@ class Node:
     def _on_heartbeat_timer(self, leader: Leader) -> None:
         """Do the leader's periodic work: check-quorum, timeouts, promotions and heartbeats.
 
-        It may also start a leadership transfer: away from a full or slow disk, or back to a voter
-        with a higher priority (a hand-back).
+        It may also start a leadership transfer: away from a full, slow or damaged disk, or back to
+        a voter with a higher priority (a hand-back).
         """
         state = self._state
         slow_disks.update_leads(state, leader)
@@ -370,6 +370,7 @@ class Node:
         transfer.abort_if_timed_out(state, leader)
         transfer.transfer_if_disk_full(state, leader)
         transfer.transfer_if_disk_slow(state, leader)
+        transfer.transfer_if_files_damaged(state, leader)
         if state.config.hand_back_after_us:
             transfer.hand_back_if_due(state, leader)
         previous_heartbeat_at = leader.heartbeat_deadline - state.config.heartbeat_interval_us

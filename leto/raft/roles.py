@@ -103,6 +103,7 @@ class TransferReason(Enum):
     REQUESTED = "requested"
     DISK_FULL = "full disks block commands"
     SLOW_DISK = "the leader's disk is slower than the others"
+    DAMAGED_FILES = "a follower needs the leader's files, which are damaged"
     HAND_BACK = "the target has a higher priority"
     REMOVED = "the leader is no longer a voter"
 
@@ -166,6 +167,7 @@ class Leader:
     has_sent_timeout_now: bool = False  # disables the lease for the rest of the term
     has_sought_successor: bool = False  # it was removed, and has tried to transfer its leadership
     disk_full_transfer_at: Micros | None = None  # when to transfer leadership if disks stay full
+    damage_transfer_at: Micros | None = None  # the same, if a follower still needs damaged files
     disk: LeaderDisk = attrs.field(factory=LeaderDisk)
     joint_request: RequestId | None = None  # the request to answer when C_new is committed
     name = RoleName.LEADER

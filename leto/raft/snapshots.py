@@ -191,6 +191,19 @@ def on_read_failed(state: State, event: ReadFailed) -> None:
     _replace_damaged_data(state)
 
 
+def is_follower_stuck_on_damage(state: State) -> bool:
+    """Return whether a live follower needs this leader's files, which cannot be replaced now.
+
+    Only a snapshot replaces damaged files, and none is taken until the splitting members have left.
+    """
+    if not state.snapshots.needs_replacement:
+        return False
+    if not state.configurations.as_of(state.last_applied).splitting:
+        return False
+    last_on_disk_only = max(state.log.before_log.index, state.log.released_index)
+    return any(follower.next_index <= last_on_disk_only for follower in _live_followers(state))
+
+
 def _replace_damaged_data(state: State) -> None:
     """Take the snapshot that replaces a damaged snapshot or log, if needed and possible now."""
     is_machine_idle = state.last_applied > 0 and not state.applying_index

@@ -263,6 +263,56 @@ def test_a_follower_gets_a_snapshot_in_place_of_damaged_entries():
     assert cluster[3].disk.contents[last] == b"abcd"
 
 
+def splitting_cluster():
+    """Return a cluster whose cut-off splitting member needs entries that are only on disk."""
+    cluster = Make.cluster(
+        *range(1, 5),
+        configuration=Make.configuration(1, 2, 3, dividing=[4]),
+        config=Config(log_memory_bytes=ENTRY_OVERHEAD_BYTES),
+    )
+    leader = cluster.elect(1)
+    cluster.cut_off = {4}
+    for command in (b"a", b"b", b"c", b"d"):
+        leader.propose(command)
+        cluster.settle()
+    return cluster
+
+
+def run_for_election_timeouts(cluster, count):
+    """Let the current leader send heartbeats for that long, and return the last leader."""
+    config = cluster[1].config
+    for _ in range(count * config.election_timeout_max_us // config.heartbeat_interval_us):
+        (leader,) = [host for host in cluster.hosts.values() if host.plays(RoleName.LEADER)]
+        cluster.beat(leader.id)
+    return leader
+
+
+@pytest.mark.parametrize("damaged, successor", [((1,), 2), ((1, 2), 3), ((1, 3), 2)])
+def test_a_leader_that_cannot_replace_damaged_entries_in_a_split_hands_over(damaged, successor):
+    cluster = splitting_cluster()
+    for number in damaged:
+        cluster[number].handle(ReadFailed(0))
+
+    cluster.cut_off = set()
+    leader = run_for_election_timeouts(cluster, 4)
+
+    assert leader.id == successor
+    assert cluster[4].content() == b"abcd"
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_damaged_leader_stays_in_a_split_if_no_live_follower_needs_its_files(is_cut_off):
+    cluster = splitting_cluster()
+    cluster.cut_off = {4} if is_cut_off else set()
+    run_for_election_timeouts(cluster, 1)
+
+    cluster[1].handle(ReadFailed(0))
+    leader = run_for_election_timeouts(cluster, 4)
+
+    assert leader.status.is_storage_damaged
+    assert (leader.id, leader.term) == (1, 1)
+
+
 def test_damage_found_during_a_snapshot_needs_another_one():
     cluster = led()
     follower = cluster[2]
