@@ -31,4 +31,7 @@ def cache_of(cls: type, type_variables: Mapping[Any, Type]) -> dict[Hashable, An
         type.__setattr__(cls, _ATTRIBUTE, cache)
     # `A | B` equals `B | A`, but only the same order gives the same encoding.
     key = (*type_variables.items(), repr(type_variables)) if type_variables else ()
-    return cache.results.setdefault(key, {})
+    try:
+        return cache.results.setdefault(key, {})
+    except TypeError:  # the metadata of `Annotated` may be unhashable; then nothing is cached
+        return {}

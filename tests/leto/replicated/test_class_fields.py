@@ -6,7 +6,7 @@ import pickle
 import typing
 import warnings
 import weakref
-from typing import Generic, TypeVar
+from typing import Annotated, Generic, TypeVar
 
 import pytest
 
@@ -142,3 +142,26 @@ def test_the_analysis_does_not_keep_a_class_from_being_pickled_by_value():
     Counter()
 
     assert {} == pickle.loads(pickle.dumps(Counter.__leto_analysis__)).results
+
+
+def test_a_type_argument_that_no_field_uses_need_not_be_hashable():
+    class Mailer(Machine, Generic[T]):
+        sent: int = 0
+
+        @command
+        def send(self) -> None:
+            self.sent += 1
+
+    adapter = BytesAdapter(Mailer[Annotated[str, {"format": "email"}]]())
+
+    adapter.apply(encode_call("send", [], {}))
+
+    assert 1 == adapter.machine.sent
+
+
+def test_the_error_for_an_unhashable_type_argument_names_the_field():
+    class Mailer(Machine, Generic[T]):
+        addresses: list[T]
+
+    with pytest.raises(NotPlain, match=r"Mailer\.addresses: .* unhashable"):
+        Mailer[Annotated[str, {"format": "email"}]]()
