@@ -43,7 +43,8 @@ class _PrivateConnection(redis.asyncio.connection.AbstractConnection):
 def keep_sockets_from_children(client: redis.asyncio.Redis) -> None:
     """Keep a forked child from closing the connections of a new client, or holding them open."""
     pool = client.connection_pool
-    pool.connection_class = type("Connection", (_PrivateConnection, pool.connection_class), {})
+    if not issubclass(pool.connection_class, _PrivateConnection):  # clients may share a pool
+        pool.connection_class = type("Connection", (_PrivateConnection, pool.connection_class), {})
 
 
 class _ResolvingConnection(redis.asyncio.Connection):

@@ -7,6 +7,7 @@ import time
 
 import attrs
 import pytest
+import redis.asyncio
 
 from leto_adapters.client import NoAnswer, connect, connect_blocking
 from leto_adapters.processes import wait_until
@@ -204,3 +205,18 @@ async def test_a_client_connects_although_each_lookup_outlasts_its_connect_timeo
 
     async with server, connect(named_address, socket_connect_timeout=0.1, protocol=2) as cluster:
         assert 1 == await cluster.counter("visits").add(1)
+
+
+async def test_several_clients_can_use_the_programs_own_connection_pool():
+    server, address = await fake_node()
+    pool = redis.asyncio.BlockingConnectionPool.from_url(f"redis://{address}", protocol=2)
+
+    async with (
+        server,
+        connect(address, connection_pool=pool) as one,
+        connect(address, connection_pool=pool) as two,
+    ):
+        replies = [await cluster.counter("visits").add() for cluster in (one, two)]
+        await pool.disconnect()
+
+    assert [1, 1] == replies
