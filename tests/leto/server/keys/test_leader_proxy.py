@@ -186,19 +186,31 @@ def test_a_client_of_resp2_gets_the_same_replies_as_from_the_leader(
     assert replies[0] == replies[1]
 
 
-@pytest.mark.extended
-@pytest.mark.xfail(
-    reason="a full follower sends RESP2 clients a null string in place of a null array; use RESP3"
-    " if your client tells them apart",
-    raises=AssertionError,
-)
-def test_a_client_of_resp2_gets_a_null_array_as_from_the_leader(world, forwarding):
-    _, follower = forwarding
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_a_client_of_resp2_gets_a_null_array_as_from_the_leader(world, forwarding, is_transaction):
+    leader, follower = forwarding
+    filling = ["XADD x 1-1 f v", "XGROUP CREATE x g 0", "XREADGROUP GROUP g c STREAMS x >"]
+    filling += ["XDEL x 1-1", "XGROUP CREATE x idle 0", "GEOADD places 1 2 here"]
+    ask(world, world.client(leader), *filling)
+    commands = [
+        *["GET no", "LPOP no", "LPOP no 1", "RPOP no 1", "LMPOP 1 no LEFT", "ZMPOP 1 no MIN"],
+        *["ZRANK no a", "ZRANK no a WITHSCORE", "ZREVRANK no a WITHSCORE", "GEOPOS places here no"],
+        *["XREAD STREAMS no 0", "XRANGE x - + COUNT 0", "XREVRANGE x + - COUNT 0"],
+        *["XPENDING x g", "XPENDING x idle", "XPENDING x g - + 9 nobody"],
+        *["XREADGROUP GROUP g c STREAMS x >", "XREADGROUP GROUP g c STREAMS x 0"],
+    ]
+    if is_transaction:
+        commands += ["BLPOP no 0", "BRPOP no 0", "BZPOPMIN no 0", "BZPOPMAX no 0"]
+        commands = ["MULTI", *commands, "BLMPOP 0 1 no LEFT", "BZMPOP 0 1 no MIN", "EXEC"]
     follower.tell(DiskSpaceMeasured(0))
     world.run(500)
-    client = world.client(follower)
+    outputs = []
 
-    ask(world, client, "XREAD STREAMS missing 0")
+    for machine in (leader, follower):
+        client = world.client(machine)
+        ask(world, client, *commands)
+        sent = [order for order in machine.orders if isinstance(order, Transmit)]
+        outputs.append(b"".join(each.data for each in sent if each.connection == client.connection))
 
-    sent = [order for order in follower.orders if isinstance(order, Transmit)]
-    assert [b"*-1\r\n"] == [each.data for each in sent if each.connection == client.connection]
+    assert b"*-1\r\n" in outputs[0]
+    assert outputs[0] == outputs[1]
