@@ -200,12 +200,14 @@ def test_a_script_in_an_old_log_keeps_its_engine():
     assert b"Lua 5.1" == reply
 
 
-@pytest.mark.xfail(
-    reason="redis.acl_check_cmd allows a command that lacks its arguments, where Redis 8 raises an"
-    " error; pass all arguments",
-    raises=AssertionError,
-)
-def test_acl_check_cmd_rejects_a_wrong_number_of_arguments(machine):
-    reply = read(machine, "EVAL_RO", "return redis.acl_check_cmd('GET')", "0")
+@pytest.mark.parametrize("arguments", ["'GET'", "'GET', 'a', 'b'", "'OBJECT', 'ENCODING'"])
+def test_acl_check_cmd_rejects_a_wrong_number_of_arguments(machine, arguments):
+    reply = read(machine, "EVAL_RO", f"return redis.acl_check_cmd({arguments})", "0")
 
-    assert isinstance(reply, ErrorReply)
+    assert "Wrong number of args for redis.acl_check_cmd()" in reply.message
+
+
+def test_acl_check_cmd_in_an_old_log_accepts_any_number_of_arguments():
+    request = encode(["EVAL", "return redis.acl_check_cmd('GET')", "0"])
+
+    assert 1 == KeyValueMachine().apply(request, 1_000)
