@@ -31,9 +31,12 @@ class Condition:
         text: One line for the operator. It names the node, disk or link at fault, and the remedy.
         subject: The member or the slots concerned, if a node can have several conditions of this
             kind at once.
+        may_be_intended: Whether the operator may have chosen this. The log then has no hourly
+            reminder of it.
     """
 
     name: str
     severity: Severity
     text: str
     subject: str = ""
+    may_be_intended: bool = False

@@ -75,7 +75,7 @@ class HealthMonitor:
         text_by_condition = {
             (condition.name, condition.subject): condition.text
             for condition in find_conditions(self._server)
-            if condition.name != "open_port"
+            if not condition.may_be_intended
         }
         for condition_key in [
             condition_key

@@ -27,10 +27,15 @@ def check_open_ports(server: ServerStatus) -> Iterator[Condition]:
             " read and change all data: send CONFIG SET requirepass, or use -listen 127.0.0.1:"
             f"{settings.listen_address.port}",
             subject="clients",
+            may_be_intended=True,
         )
     if _is_open_to_peers(server):
         yield Condition(
-            "open_port", Severity.WARNING, _describe_peer_port(settings), subject="peers"
+            "open_port",
+            Severity.WARNING,
+            _describe_peer_port(settings),
+            subject="peers",
+            may_be_intended=True,
         )
 
 
