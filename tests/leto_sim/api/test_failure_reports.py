@@ -1,5 +1,6 @@
 """Each tool's reports of the mistakes that users make, and the work that these reports take."""
 
+import random
 import re
 from collections import Counter
 from textwrap import dedent
@@ -10,6 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings, stateful
 from hypothesis import strategies as st
 
+from leto_adapters.replicated import Machine, command
 from leto_adapters.stored_files.backup_file import write_backup
 from leto_sim import (
     ClusterStateMachine,
@@ -21,6 +23,8 @@ from leto_sim import (
     replay_commands,
     simulate,
 )
+from leto_sim.api.machine_check import other_processes
+from leto_sim.api.machine_check.log_time import START_MS
 from leto_sim.api.pytest_report import FailureReport
 from leto_sim.levels import run_scenario
 from leto_sim.lincheck import IMPOSSIBLE, Model
@@ -433,6 +437,34 @@ def test_a_retry_is_shown_with_the_fault_that_it_needs(steps_class):
 
     assert re.search(r"_during_calls\(.*send_with_retry\(\)", steps, re.DOTALL), steps
     check_steps_repeat(steps_class, error, steps)
+
+
+class RenewsItsToken(Machine):
+    """Each node draws another token, but only once time has passed."""
+
+    token: int = 0
+
+    @command
+    def renew(self) -> None:
+        if self.now_ms > START_MS:
+            self.token = random.getrandbits(40)
+
+
+def test_a_failed_example_starts_no_process(monkeypatch):
+    """Hypothesis repeats a failure many times while it shrinks the steps."""
+    hash_seeds, start = [], other_processes._start_process
+    monkeypatch.delenv("LETO_SIM_ELSEWHERE")
+    monkeypatch.setattr(
+        other_processes, "_start_process", lambda seed: hash_seeds.append(seed) or start(seed)
+    )
+    state = type("Steps", (ClusterStateMachine,), {"machine": RenewsItsToken})()
+    for _ in range(5):
+        state.propose(state.cluster.calls.renew())
+
+    with pytest.raises(MachineBroken, match="times_ms="):
+        state.teardown()
+
+    assert [] == hash_seeds
 
 
 def test_printed_steps_use_the_seed_of_the_failure():

@@ -51,14 +51,20 @@ def notation_of(machine: AnyFactory) -> MachineNotation:
     return MachineNotation(as_bytes_factory(machine))
 
 
-def broken_in_trial(machine: AnyFactory, finding: Finding, *, watches_calls: bool) -> MachineBroken:
-    """Return the error for the finding of a trial, in which the time has advanced with seed 0."""
+def broken_in_trial(
+    machine: AnyFactory, finding: Finding, *, watches_calls: bool, in_other_processes: bool = False
+) -> MachineBroken:
+    """Return the error for the finding of a trial, in which the time has advanced with seed 0.
+
+    `in_other_processes` says whether the trial has also used processes with other hash seeds.
+    """
     commands = finding.used_by or finding.commands
     times_ms = seeded_times(0, commands)
     replay = Replay(
         machine=machine, commands=commands, times_ms=times_ms, watches_calls=watches_calls
     )
-    return MachineBroken(_describe(replay, finding), finding=finding)
+    message = _describe(replay, finding, in_other_processes=in_other_processes)
+    return MachineBroken(message, finding=finding)
 
 
 def describe_reduced(violation: Violation, reduced: Reduced) -> str:
@@ -68,10 +74,10 @@ def describe_reduced(violation: Violation, reduced: Reduced) -> str:
     return f"VIOLATED: {violation.title}\nThis needs no fault.\n\n{_describe(replay, finding)}"
 
 
-def _describe(replay: Replay, finding: Finding) -> str:
+def _describe(replay: Replay, finding: Finding, *, in_other_processes: bool = False) -> str:
     """Show a finding and its regression test, with the commands' times only if they matter."""
     name, notation = name_of(replay.machine), notation_of(replay.machine)
-    if not _depends_on_time(replay, finding):
+    if not _depends_on_time(replay, finding, in_other_processes=in_other_processes):
         replay = attrs.evolve(replay, times_ms=())
     text = attrs.evolve(finding, times_ms=replay.times_ms).render(name, notation)
     arguments = [format_commands_argument(replay.machine, replay.commands)]
@@ -90,12 +96,12 @@ def _describe(replay: Replay, finding: Finding) -> str:
     return f"{text}\n\n{format_test('replay_commands', replay.machine, arguments)}"
 
 
-def _depends_on_time(replay: Replay, finding: Finding) -> bool:
+def _depends_on_time(replay: Replay, finding: Finding, *, in_other_processes: bool) -> bool:
     """Return whether the commands give another report if `now_ms` does not advance."""
     if as_class_factory(replay.machine) is None or not replay.commands:
         return False
     try:
-        other = attrs.evolve(replay, times_ms=()).run(in_other_processes=True)
+        other = attrs.evolve(replay, times_ms=()).run(in_other_processes=in_other_processes)
     except Exception:  # noqa: BLE001 - an invariant may assume that time passes
         return True
     notation = notation_of(replay.machine)
