@@ -18,7 +18,7 @@ from leto_sim.api.simulated_cluster import SimulatedCluster
 from leto_sim.api.simulation import SimulatedResult
 from leto_sim.levels import level_of
 from leto_sim.reports.artifacts import choose_scenario_file, mark_replaceable, write_artifact
-from leto_sim.reports.text import format_commands, render
+from leto_sim.reports.text import format_commands, pluralize, render
 from leto_sim.scenario_files import SystemNotFound, make_saved_scenario, write_scenario
 from leto_sim.search.report import write_report
 from leto_sim.search.scenarios import ScenarioTest, outcome_of
@@ -69,7 +69,7 @@ class FailureReport:
         self.notice = "\n".join(
             [f"VIOLATED: {error.violation.title}", *format_commands(scenario=file)]
         )
-        limit_text = f"with at most {self.attempts_max} attempts (Ctrl-C stops early)"
+        limit_text = f"with at most {pluralize(self.attempts_max, 'attempt')} (Ctrl-C stops early)"
         self.print_now(f"{self.notice}\nShrinking the scenario {limit_text}.")
         budget = Budget(self.attempts_max, self.shrink_s)
         reduced = reduce_to_commands(result, result.parts.machine, budget)

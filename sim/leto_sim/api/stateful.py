@@ -24,6 +24,7 @@ from leto_sim.api.machine_check.classes import as_bytes_factory, as_class_factor
 from leto_sim.api.machine_check.report import broken_in_trial, notation_of
 from leto_sim.api.machine_check.trial import WELL_BEHAVED, MachineTrial, RuleBroken
 from leto_sim.api.simulated_cluster import Pending, SimulatedCluster
+from leto_sim.reports.text import pluralize
 from leto_sim.workloads import Query, Registers, check_commands, encode_write
 from leto_sim.workloads.classes import AnyFactory
 from leto_sim.world.time import MS
@@ -269,7 +270,8 @@ class ClusterStateMachine(RuleBasedStateMachine):
         if currently_in_test_context():
             count = self.cluster.unknown_outcomes
             event("calls with an unknown outcome", count)
-            note(f"# {count} of {len(self.cluster.sent_commands)} calls had an unknown outcome")
+            calls = pluralize(len(self.cluster.sent_commands), "call")
+            note(f"# {count} of {calls} had an unknown outcome")
 
     def _check_snapshots(self) -> None:
         """Apply this example's commands twice without a cluster, with a restore at each position.

@@ -247,7 +247,7 @@ def describe_node(host: MachineState, name_of: NameOf) -> Sequence[str]:
         f"term           {status.current_term}, voted for {voted_for}, leader {leader}",
         f"commit index   {status.commit_index}",
         f"last applied   {status.last_applied}",
-        f"durable index  {status.durable_index}, {status.writes_outstanding} writes outstanding",
+        f"durable index  {status.durable_index}, {pluralize(status.writes_outstanding, 'write')} outstanding",
         f"snapshot       {_format_snapshot(status.snapshot)}",
         f"configuration  from {status.configuration_index}: {_format_configuration(status.configuration)}",
         *(f"  {_format_follower(follower, name_of)}" for follower in status.followers),
@@ -299,7 +299,7 @@ def _describe_leader_progress(status: Status, name_of: NameOf) -> str:
 def _format_follower(follower: FollowerStatus, name_of: NameOf) -> str:
     """Describe a leader's replication state for one follower."""
     position = f"{name_of(follower.node_id)} {follower.mode.value}, match {follower.match_index}, next {follower.next_index}"
-    return f"{position}, {follower.appends_in_flight} messages and {follower.bytes_in_flight} bytes in flight"
+    return f"{position}, {pluralize(follower.appends_in_flight, 'message')} and {follower.bytes_in_flight} bytes in flight"
 
 
 def _format_node_name(node_id: NodeId | None, name_of: NameOf) -> str:

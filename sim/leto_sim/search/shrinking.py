@@ -61,7 +61,8 @@ class Shrunk(Generic[CaseT, RunT]):
         if self.is_done and not self.attempts:
             return "0 attempts: it is already as small as it can be"
         parts = [
-            f"{before:,} to {after:,} {unit}" for unit, (before, after) in self.reductions.items()
+            f"{before:,} to {after:,} {unit.removesuffix('s') if after == 1 else unit}"
+            for unit, (before, after) in self.reductions.items()
         ]
         if isinstance(self.ended_by, KeyboardInterrupt):
             parts.append("stopped with Ctrl-C")

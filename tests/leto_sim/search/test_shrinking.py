@@ -65,6 +65,13 @@ def test_what_does_not_matter_goes():
     assert Scenario(seed=0).weather == scenario.weather
 
 
+def test_the_summary_names_one_of_a_unit_in_the_singular():
+    small = shrunk(lambda _: True, busy())
+
+    assert "5 to 1 node, " in small.summary
+    assert " to 0 faults, " in small.summary
+
+
 def test_what_matters_stays():
     kind = type(busy().plan[-1].fault)
 

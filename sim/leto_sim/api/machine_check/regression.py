@@ -8,6 +8,7 @@ from leto_sim.api.hypothesis_settings import adapt_calling_test
 from leto_sim.api.machine_check.replay import NODES, Replay
 from leto_sim.api.machine_check.report import MachineBroken, name_of, notation_of
 from leto_sim.lincheck.model import Model
+from leto_sim.reports.text import pluralize
 from leto_sim.runs.invariants import Invariant
 from leto_sim.workloads import Request, check_commands
 from leto_sim.workloads.classes import AnyFactory
@@ -50,7 +51,8 @@ def replay_commands(
     adapt_calling_test()
     check_commands(commands)
     if times_ms and len(times_ms) != len(commands):
-        raise ValueError(f"times_ms has {len(times_ms)} times for {len(commands)} commands")
+        times = pluralize(len(times_ms), "time")
+        raise ValueError(f"times_ms has {times} for {pluralize(len(commands), 'command')}")
     if restore_after is not None and restore_after not in range(len(commands) + 1):
         raise ValueError(f"restore_after={restore_after}: it must be from 0 to {len(commands)}")
     if nodes < 1:
