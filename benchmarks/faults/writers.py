@@ -97,7 +97,7 @@ async def _work(name: str, write: Write) -> None:
             reply = write("APPEND", key_of(name, number), f"{number} ")
             if isinstance(reply, Awaitable):
                 await reply
-        except redis.RedisError as raised:
+        except (redis.RedisError, redis.RedisClusterException) as raised:
             error = f"{type(raised).__name__}: {raised}"
         sys.stdout.write(json.dumps([began_s, time.time(), number, error]) + "\n")
         sys.stdout.flush()
