@@ -10,7 +10,7 @@ import attrs
 from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PEER_LIMIT_S, PLAIN
 from benchmarks.speed.database_peers import FILE, POSTGRES
 from benchmarks.speed.restart import JOIN, RESTART
-from benchmarks.speed.search import OWN_TOOLS, REAL_BUGS, TOOLS, Search
+from benchmarks.speed.search import LETO_LIMIT_S, OWN_TOOLS, REAL_BUGS, TOOLS, Search
 from benchmarks.speed.throughput import ETCD, LETO
 from benchmarks.support.picture import Bar, picture
 from benchmarks.support.report import REDIS, markdown_table, seconds, with_range
@@ -309,9 +309,9 @@ def _search(result: Result) -> list[str]:
     headings = "Bug", *(_TOOL_HEADINGS.get(tool, tool) for tool in tools)
     total = (
         f"Together, Leto's searches find **{searches.format_own_finds()}** bugs. The other tools get"
-        f" {PEER_LIMIT_S} s of processor time for each."
+        f" {PEER_LIMIT_S} s of processor time for each, and Leto's up to {LETO_LIMIT_S} s."
     )
-    return [*markdown_table(headings, [*rows, ["**Found**", *finds]]), "", total]
+    return [*markdown_table(headings, [*rows, ["**Found**", *finds]]), "", *_paragraph(total)]
 
 
 def _speed(hosts: Result, program: str) -> str:
@@ -338,14 +338,15 @@ def _simulator_rows(results: Mapping[str, Result]) -> list[_Row]:
     return [
         (
             (
-                "**Simulator**: known bugs in real packages, found with the default settings. A"
-                " model wrote their tests, and the search was developed with some of them."
+                "**Simulator**: known bugs in real packages that `@world.test` or `check_class`"
+                " finds with its default settings. A model wrote their tests, and the search was"
+                " developed with some of them."
             ),
             searches.format_own_finds(),
-            f"frontrun finds {peer_finds} of the {peer_runs} that it can run",
+            f"frontrun finds {peer_finds} of the {peer_runs} that it can run, given {PEER_LIMIT_S} s each",
         ),
         (
-            "Median processor time to find one",
+            "Median processor time to find one, with the faster of the two",
             seconds(median(times_s)) if times_s else "",
             f"{with_range(ratios)} times frontrun's" if ratios else "",
         ),
@@ -362,7 +363,7 @@ def _library_rows(results: Mapping[str, Result]) -> list[_Row]:
     call_time, call_ratio = _call_costs(results["replicated_calls"])
     return [
         _rate_row(
-            "**Database**: transactions per second, with 24 writers",
+            "**Database**: transactions per second, with 24 writers on different pages",
             database["24 transactions, different pages"],
             POSTGRES,
             "PostgreSQL with a synchronous standby",
