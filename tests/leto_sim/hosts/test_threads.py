@@ -392,6 +392,21 @@ def test_a_program_can_collect_its_garbage():
     assert [1, 0] == result_of(main)
 
 
+@pytest.mark.extended
+def test_a_program_that_collects_periodically_does_not_search_pytests_heap_each_time():
+    def main():
+        for _ in range(30):
+            time.sleep(1)
+            gc.collect()
+
+    world, before = HostWorld(1), gc.get_stats()[2]["collections"]
+
+    world.simulate(lambda w: w.hosts[0].run(main))
+
+    assert gc.get_stats()[2]["collections"] - before < 15  # 10, and perhaps a few around the run
+    assert "frees nothing after 10 calls" in world.kernel.notices["collect"]
+
+
 def test_a_program_does_not_finalize_the_garbage_of_another():
     world = HostWorld(2)
 

@@ -34,6 +34,7 @@ from leto_sim.hosts.signals import Handler
 from leto_sim.hosts.stall_sites import ADAPTERS
 
 _UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
+_COLLECTIONS_MAX: Final = 10  # in one run
 
 
 def _seed_random(
@@ -116,6 +117,12 @@ def _collect(process: Process, real: Function, generation: int = 2) -> Any:  # n
         kernel.notices["collect"] = (
             "gc.collect() frees nothing once a second program has started, because all programs"
             " share Python's heap"
+        )
+        return 0
+    if kernel.collection_count >= _COLLECTIONS_MAX:
+        kernel.notices["collect"] = (
+            f"gc.collect() frees nothing after {_COLLECTIONS_MAX} calls in one run, because each"
+            " searches all of Python's heap"
         )
         return 0
     kernel.collection_count += 1
