@@ -30,6 +30,8 @@ _WHILE: Final = re.compile(r"\s*while\b")
 _WAITING: Final = re.compile(
     r"accept|join|monotonic|perf_counter|readline|recv\w*|result|select|sleep|time|wait\w*"
 )
+# The usual names of functions without an effect. Any other may do the work of `while step(): pass`.
+_QUERY: Final = re.compile(r"_?(is|has)_\w+|all|any|done|empty|full|len|locked|qsize|running")
 
 
 @lru_cache(maxsize=8_192)
@@ -44,16 +46,25 @@ def find_while_loops(code: CodeType) -> Mapping[int, bool]:
             body = [one for one in instructions if jump.argval <= one.offset <= jump.offset]
             line = body[0].positions and body[0].positions.lineno
             if line and body[0].opname not in _OTHER_LOOPS:
-                loops[line] = loops.get(line, True) and _is_idle([one.opname for one in body])
+                loops[line] = loops.get(line, True) and _is_idle(body)
     return loops
 
 
-def _is_idle(names: list[str]) -> bool:
-    """Return whether instructions neither assign anything, nor make a call only for its effect."""
-    return not any(
+def _has_effect(names: list[str]) -> bool:
+    """Return whether instructions assign anything, or make a call only for its effect."""
+    return any(
         name.startswith(("STORE_", "DELETE_", "YIELD_")) or (name in _CALLS and after == "POP_TOP")
         for name, after in pairwise(names)
     )
+
+
+def _is_idle(body: list[dis.Instruction]) -> bool:
+    """Return whether instructions have no visible effect, and seem to call nothing but queries."""
+    operations = [one.opname for one in body]
+    names = [one.argval for one in body if one.opcode in dis.hasname]
+    call_count = sum(operation in _CALLS for operation in operations)
+    query_count = sum(bool(_QUERY.fullmatch(name)) for name in names)
+    return call_count <= query_count and not _has_effect(operations)
 
 
 @lru_cache(maxsize=1_024)

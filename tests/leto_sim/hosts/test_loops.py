@@ -32,6 +32,11 @@ def with_a_call(worker):
         continue
 
 
+def with_an_unknown_call(worker):
+    while not vars(worker).get("is_done"):
+        pass
+
+
 def with_work(worker):
     count = 0
     while True:
@@ -52,7 +57,7 @@ def _fail_soon(monkeypatch):
     monkeypatch.setattr(dispatcher, "BUSY_LIMIT_S", 10)
 
 
-@pytest.mark.parametrize("spin", [on_one_line, with_a_call, with_work])
+@pytest.mark.parametrize("spin", [on_one_line, with_a_call, with_an_unknown_call, with_work])
 @pytest.mark.parametrize("plan", [StallPlan(), StallPlan(frozenset()), StallPlan(hold=Hold())])
 def test_a_spinning_program_ends_at_the_same_time_in_each_run(spin, plan):
     def run():
@@ -91,6 +96,32 @@ def test_a_long_computation_takes_no_time_if_the_others_only_wait_for_it():
         return durations
 
     assert [0] == HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
+
+
+def test_a_loop_that_works_in_its_condition_takes_no_time():
+    def main():
+        Worker().start()
+        began, items = time.monotonic(), list(range(40_000))
+        while items.pop():
+            pass
+        return time.monotonic() - began
+
+    assert 0 == HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
+
+
+@pytest.mark.xfail(
+    reason="millions of rounds of `while` loops beside another thread take seconds of simulated"
+    " time, so timeouts expire; use a `for` loop, or less data",
+    raises=AssertionError,
+)
+def test_a_long_computation_ends_before_a_generous_timeout():
+    def main():
+        thread = threading.Thread(target=count_to, args=(1_600_000,))  # about 0.1 s in reality
+        thread.start()
+        thread.join(1)
+        return thread.is_alive()
+
+    assert not HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
 
 
 @pytest.mark.parametrize(
