@@ -1,5 +1,6 @@
 """A thread that spins on a variable lets the others run, as Python's switches of threads do."""
 
+import io
 import runpy
 import threading
 import time
@@ -96,6 +97,29 @@ def test_a_long_computation_takes_no_time_if_the_others_only_wait_for_it():
         return durations
 
     assert [0] == HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
+
+
+class BusyFile(io.RawIOBase):
+    def writable(self):
+        return True
+
+    def write(self, data):
+        count_to(150_000)
+        return len(data)
+
+
+def test_a_loop_below_a_buffered_file_lets_no_thread_block_on_its_real_lock(monkeypatch):
+    def main():
+        with io.BufferedWriter(BusyFile()) as file:
+            flusher = threading.Timer(0.001, file.flush)
+            flusher.start()
+            file.write(b"data")
+            file.flush()
+            flusher.join()
+
+    monkeypatch.setattr(dispatcher, "BLOCKED_LIMIT_S", 2)
+
+    HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
 
 
 def test_a_loop_that_works_in_its_condition_takes_no_time():
