@@ -75,7 +75,7 @@ class AdmissionControl:
         self._leader_full_error = errors.DISK_FULL
         self.policy: WritePolicy  # the frontend, which is built on this log; `ServerLoop` binds it
         # Whether writes wait for a leader with disk space; `Availability` decides, and binds it.
-        self.awaits_next_leader: Callable[[], bool] = bool
+        self.awaits_next_leader: Callable[[], bool] = lambda: False
 
     def on_boot(self, cluster_view: ClusterView) -> None:
         """Store the view of the booted node, which lets requests be admitted."""

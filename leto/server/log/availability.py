@@ -44,6 +44,8 @@ class Availability:
         short_wait_us: How long a request may wait, so that an error still comes in time.
         served_at: When a poll has last found that the node holds no requests.
         has_caught_up: True once `may_read_locally` will always return True.
+        has_keys: Returns whether the database has keys. The key-value frontend sets it; no other
+            frontend has local reads.
     """
 
     def __init__(
@@ -58,7 +60,7 @@ class Availability:
         )
         self.served_at: Micros = 0
         self.has_caught_up = False
-        self.has_keys: Callable[[], bool] = bool  # the key-value frontend binds it
+        self.has_keys: Callable[[], bool] = lambda: False
         self._turn = turn
         self._admission = admission
         self._batches = batches
