@@ -109,7 +109,7 @@ class ShardManager:
         self._replaced_shard_notifier = ReplacedShardNotifier(host, log, machine, self.gossip)
         self.redirector = Redirector(host.turn, self.gossip, self.fence)
         self.proxy = ShardProxy(host, log, machine, self.gossip)
-        self._shared_state = SharedStateSync(log, machine, self.proxy.routes)
+        self._shared_state = SharedStateSync(log, machine, self.proxy.routes, self.proxy.inbound)
         self.shared_changes = SharedChanges(log, machine, self.proxy, self._shared_state)
         self.router = ShardRouter(
             machine, self.redirector, self.proxy, self.shared_changes, clients

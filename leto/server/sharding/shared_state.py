@@ -52,6 +52,7 @@ from leto.server.log.log import ReplicatedLog
 from leto.server.log.pending import PendingAdminReply
 from leto.server.log.preconditions import ANY_LEVEL, only_level
 from leto.server.sharding.calls import ProxyRequest, ShardCall, call_in_parallel
+from leto.server.sharding.inbound import InboundProxyConnections
 from leto.server.sharding.routes import ConnectionPool, Routes
 
 OWNER_SLOT: Final = 0
@@ -157,10 +158,17 @@ def _failures_among(replies: dict[int, Reply]) -> dict[int, Reply]:
 class SharedStateSync:
     """Both ends of the synchronization: sending RAFT SHARED requests, and serving them."""
 
-    def __init__(self, log: ReplicatedLog, machine: KeyValueMachine, routes: Routes) -> None:
+    def __init__(
+        self,
+        log: ReplicatedLog,
+        machine: KeyValueMachine,
+        routes: Routes,
+        inbound: InboundProxyConnections,
+    ) -> None:
         self._log = log
         self._machine = machine
         self._routes = routes
+        self._inbound = inbound
         self._gossip = routes.gossip
         self._turn = routes.host.turn
         self._timer = Timer(routes.host.timers, self._poll)
@@ -378,11 +386,16 @@ class SharedStateSync:
         pending = PendingAdminReply(connection, request, self._turn.now, errors.READ_TIMED_OUT)
         connection.add_pending(pending)
         log.deadlines.add_pending(pending)
-        serve_pending = partial(self._serve_after_read_barrier, pending)
+        serve_pending = partial(self._serve_after_read_barrier, connection, pending)
         log.reads.after_read_barrier(partial(self._routes.host.timers.call_in, 0, serve_pending))
 
-    def _serve_after_read_barrier(self, pending: PendingAdminReply) -> None:
+    def _serve_after_read_barrier(
+        self, connection: ClientConnection, pending: PendingAdminReply
+    ) -> None:
         """Execute a RAFT SHARED request, now that this node has applied all earlier changes."""
+        if self._inbound.expects_former_shard(connection):
+            pending.reply(errors.SLOTS_CHANGED)
+            return
         outcome = self._log_request_or_reply(pending.requests[0][2:])
         if isinstance(outcome, tuple):
             view = self._log.admission.cluster_view
