@@ -191,7 +191,8 @@ class Connection(sqlite3.Connection):
 
     def _prepare_for(self, kind: StatementKind) -> bool:
         """Prepare for an unusual read or a write; return whether it needs the write lock first."""
-        if kind is StatementKind.MAY_WRITE:
+        # With a stale schema, such a statement might wrongly find nothing to do.
+        if kind is StatementKind.MAY_WRITE and not self._leto_file.is_stale:
             return False
         if kind is StatementKind.READS_PAGE_SIZE:
             with closing(sqlite3.Cursor(self)) as cursor:  # SQLite could read no header at first

@@ -95,6 +95,11 @@ class DatabaseFile:
         link.host.add_store_reader(self)
 
     @property
+    def is_stale(self) -> bool:
+        """True if reads pass no read barrier, and may miss recent commits."""
+        return self._barrier is RequestType.STALE
+
+    @property
     def is_locked(self) -> bool:
         """True while SQLite has a transaction or a statement open on this file."""
         return self.transaction.lock_level != UNLOCKED
