@@ -11,11 +11,16 @@ def is_database(info: NodeInfo) -> bool:
 
 
 def list_absent_visitors(info: NodeInfo) -> list[ListedMember]:
-    """Return the members that have given up their vote, and have no link to the node."""
+    """Return the members that have given up their vote, and have no link to the node.
+
+    A member that the node lists in its `peers` is a permanent host, whatever its priority.
+    """
+    peers = set(map(str, info.join_addresses))
     return [
         member
         for member in (info.members if is_database(info) else ())
         if (member.role, member.priority) == (MemberRole.LEARNER.value, VISITOR_PRIORITY)
+        and member.peer_address not in peers
         and member.link != "up"
     ]
 

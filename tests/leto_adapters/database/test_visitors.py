@@ -197,6 +197,23 @@ def test_another_absent_learner_fails_the_status(site, priority):
     assert 1 == status.main([site.addresses[0]])
 
 
+def test_an_absent_learner_with_priority_0_fails_the_status_if_the_hosts_list_it(
+    new_cluster, monkeypatch
+):
+    monkeypatch.setenv("LETO_REQUIREPASS", "s3cret")
+    monkeypatch.setattr("leto.server.admin.health.STALL_US", 500_000)
+    site = new_cluster(4).start(0, 1, 2).start(JOB, role="learner")
+    site.connect(JOB).execute("create table t (v)")
+    wait_for_role(site, ("learner", 1))
+    site.stop(JOB)
+    request = ["-a", site.addresses[0], "RAFT", "PRIORITY", name_of(site, JOB), "0"]
+    wait_for(lambda: send.main(request) == 0)
+    wait_for_role(site, AWAY)
+
+    assert 1 == status.main([site.addresses[0]])
+    wait_for(lambda: any("problem0" in info_of(each) for each in site.addresses[:JOB]))
+
+
 def test_a_learner_with_priority_0_has_it_once_it_is_promoted(site):
     values(site.start(JOB, role="learner", priority=0).connect(JOB))
     request = ["-a", site.addresses[0], "RAFT", "ROLE", name_of(site, JOB), "VOTER"]
@@ -208,7 +225,8 @@ def test_a_learner_with_priority_0_has_it_once_it_is_promoted(site):
 
 @pytest.mark.xfail(
     reason="leto status takes a database's absent learner for a finished job if RAFT PRIORITY or"
-    " release 0.8 has given it priority 0; give it priority 1",
+    " release 0.8 has given it priority 0, and the hosts' peers do not list it; list it there, or"
+    " give it priority 1",
     raises=AssertionError,
 )
 def test_an_absent_learner_to_which_an_operator_gave_priority_0_fails_the_status(site):

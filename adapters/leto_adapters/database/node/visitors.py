@@ -5,9 +5,9 @@ whether it will return. So a *visitor* becomes a learner when it stops, and a vo
 starts. A node is a visitor if it has joined at least three voters, has no `role`, and neither its
 own `peers` nor those of the leader list it.
 
-A learner of the database that has priority 0 is not expected to run. Every release can store that,
-so it needs no command level. A node with `role="learner"` therefore asks for that priority only
-once an operator has made it a voter.
+A node does not expect a learner with priority 0 to run, unless its `peers` list that learner. Every
+release can store this mark, so it needs no command level. A node with `role="learner"` therefore
+asks for that priority only once an operator has made it a voter.
 
 Invariants:
     1. A node that has given up its vote has the state `NEW` or `VISITOR` in its directory, until it
