@@ -397,7 +397,7 @@ class SimulatedCluster(ClusterView):
 
         return CommandProxy(table, call)
 
-    @property
+    @cached_property  # unlike a property, it lets a subclass keep an attribute of this name
     def calls(self) -> Any:  # noqa: ANN401 - it has the methods of any class
         """The `encoded_calls` of a class with `@command`, as in `submit(cluster.calls.add(1))`."""
         return CommandProxy(self._command_table, lambda _name, body: body)
