@@ -348,7 +348,9 @@ def _simulator_rows(results: Mapping[str, Result]) -> list[_Row]:
         (
             "Median processor time to find one, with the faster of the two",
             seconds(median(times_s)) if times_s else "",
-            f"{with_range(ratios)} times frontrun's" if ratios else "",
+            f"{with_range(ratios)} times frontrun's, for the {len(ratios)} that both find"
+            if ratios
+            else "",
         ),
     ]
 

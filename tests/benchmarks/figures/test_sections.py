@@ -133,7 +133,7 @@ def test_the_search_counts_every_bug_once_and_no_false_alarm_as_a_find(results):
     sections = format_sections(HEADER, results)
 
     assert "| 2 of 4 | frontrun finds 2 of the 2 " in sections["summary"]
-    assert "| 4.00 times frontrun's" in sections["summary"]
+    assert "| 4.00 times frontrun's, for the 1 that both find" in sections["summary"]
     assert "| false alarm |" in sections["search"]
     assert "| **Found** | 1 of 3 | 2 of 2 | 2 of 2 |" in sections["search"]
 
