@@ -290,13 +290,14 @@ class Sandbox:
 
         An earlier release may have stored a library that LuaJIT cannot load. Lua 5.1 then repeats
         the registration that it has already done there, which takes no input. Calls are refused.
+
+        A library that loads only in LuaJIT has no functions on a node that lacks LuaJIT.
         """
         code = _compile_for_luajit(compiled, MEMORY_BYTES_MAX, None)
         functions = None if code is None else self._register_and_close(Interpreter(LUAJIT), code)
         if functions is None or isinstance(functions, ErrorReply):
             functions = self._register_and_close(Interpreter(), compiled.code)
-        assert not isinstance(functions, ErrorReply), "only valid libraries are stored"
-        return functions
+        return {} if isinstance(functions, ErrorReply) else functions
 
     def _register_and_close(self, interpreter: Interpreter, code: bytes) -> Functions | ErrorReply:
         """Run a library in an interpreter of its own, and count the work."""

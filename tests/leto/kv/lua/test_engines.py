@@ -192,6 +192,22 @@ def test_a_stored_library_that_luajit_cannot_run_is_still_listed():
     assert REFUSED == write(machine, "FCALL", "in_lua", "0")
 
 
+@needs_jit
+@pytest.mark.plain
+def test_a_node_without_luajit_survives_a_library_that_loads_only_there(machine, monkeypatch):
+    source = f"{library(FOUR)} if name == 'in_lua' then local failure = name + 1 end"
+    load = encode(["FUNCTION", "LOAD", source])
+    (entry,) = run_steps(machine.prepare(1_000, 2**25).rewrite_requests([load]))
+    monkeypatch.setattr(lupa_loader, "has_jit", lambda: False)
+    follower = KeyValueMachine()
+    follower.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1_000)
+
+    follower.apply(entry, 1_000)
+
+    assert "b'library'" in str(read(follower, "FUNCTION", "LIST"))
+    assert isinstance(read(follower, "FCALL_RO", "in_luajit", "0"), ErrorReply)
+
+
 def test_a_script_in_an_old_log_keeps_its_engine():
     script = f"local unused = {FOUR} {LOADERS[0]} return {ENGINE}"
 
