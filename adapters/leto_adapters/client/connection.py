@@ -76,6 +76,8 @@ class _ResolvingConnection(redis.asyncio.Connection):
 def use_resolver(client: redis.asyncio.Redis) -> None:
     """Let a new client connect even if each lookup takes longer than its connect timeout."""
     pool = client.connection_pool
+    if issubclass(pool.connection_class, _ResolvingConnection):  # clients may share a pool
+        return
     if issubclass(pool.connection_class, redis.asyncio.Connection):  # not a Unix socket
         bases = _ResolvingConnection, pool.connection_class
         pool.connection_class = type("Connection", bases, {"resolver": Resolver()})

@@ -207,9 +207,11 @@ async def test_a_client_connects_although_each_lookup_outlasts_its_connect_timeo
         assert 1 == await cluster.counter("visits").add(1)
 
 
-async def test_several_clients_can_use_the_programs_own_connection_pool():
+@pytest.mark.parametrize("host", ["127.0.0.1", "node.test"])
+async def test_several_clients_can_use_the_programs_own_connection_pool(host):
     server, address = await fake_node()
     pool = redis.asyncio.BlockingConnectionPool.from_url(f"redis://{address}", protocol=2)
+    address = address.replace("127.0.0.1", host)  # only the pool's address is ever dialed
 
     async with (
         server,
