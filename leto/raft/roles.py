@@ -167,7 +167,7 @@ class Leader:
     has_sent_timeout_now: bool = False  # disables the lease for the rest of the term
     has_sought_successor: bool = False  # it was removed, and has tried to transfer its leadership
     disk_full_transfer_at: Micros | None = None  # when to transfer leadership if disks stay full
-    damage_transfer_at: Micros | None = None  # the same, if a follower still needs damaged files
+    damage_transfer_at: Micros | None = None  # when to transfer it if files stay damaged
     disk: LeaderDisk = attrs.field(factory=LeaderDisk)
     joint_request: RequestId | None = None  # the request to answer when C_new is committed
     name = RoleName.LEADER
