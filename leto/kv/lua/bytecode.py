@@ -4,6 +4,10 @@ When Lua 5.1 calls a function with `...`, it copies the named parameters to the 
 and does not make sure that they fit (CVE-2014-5461). The stack always has room for three. lupa's
 Lua lacks the fix, and no guard can wrap a call, so such code must not run in it at all.
 
+A function whose body never uses `...` is safe with any number of parameters. It gets its further
+arguments in the table `arg`, and Lua 5.1.5 checks the stack again before it creates that table
+(`adjust_varargs` in `ldo.c`).
+
 Only the compiler knows the parameters for certain, because comments and `self` hide them in the
 source. The format that it writes is that of `ldump.c`, with the machine's own sizes and byte order.
 """
@@ -19,13 +23,14 @@ _STRING_SIZE: Final = Struct("N")
 # The first and last line, the numbers of upvalues and named parameters, the flags for `...`, and
 # the size of the frame.
 _SIGNATURE: Final = Struct("iiBBBB")
+_NEEDS_ARG_FLAG: Final = 4  # the compiler clears it if the body uses `...`
 _INSTRUCTION_BYTES: Final = 4
 _STRING_TAG: Final = 4
 _CONSTANT_BYTES: Final = {0: 0, 1: 1, 3: 8}  # by the tags of nil, booleans and numbers
 
 
 def has_unsafe_vararg_function(code: bytes) -> bool:
-    """Return whether a function in the bytecode has `...` and more than three named parameters."""
+    """Return whether any function uses `...` and has more than three named parameters."""
     reader = _Reader(code)
     unread_counts = [1]  # for each level of nesting, the functions that are still to be read
     while True:
@@ -54,7 +59,8 @@ class _Reader:
         self._skip_string()  # the name of the chunk
         _, _, _, parameter_count, vararg_flags, _ = _SIGNATURE.unpack_from(self._code, self.offset)
         self.offset += _SIGNATURE.size
-        return bool(vararg_flags and parameter_count > _NAMED_PARAMETERS_MAX)
+        uses_dots = vararg_flags and not vararg_flags & _NEEDS_ARG_FLAG
+        return bool(uses_dots and parameter_count > _NAMED_PARAMETERS_MAX)
 
     def skip_body(self) -> None:
         self._skip_array(_INSTRUCTION_BYTES)

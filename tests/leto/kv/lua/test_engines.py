@@ -1,4 +1,4 @@
-"""Lua 5.1 never runs a function with `...` and more than three named parameters.
+"""Lua 5.1 never runs a function that uses `...` and has more than three named parameters.
 
 No test here calls such a function in a way that would show Lua 5.1's flaw.
 """
@@ -19,7 +19,7 @@ needs_jit = pytest.mark.skipif(
 )
 
 ENGINE = "(table.setn and 'Lua 5.1' or 'LuaJIT')"  # LuaJIT has dropped that function
-THREE, FOUR = "function(a, b, c, ...) end", "function(a, b, c, d, ...) end"
+THREE, FOUR = "function(a, b, c, ...) return ... end", "function(a, b, c, d, ...) return ... end"
 REFUSED = ErrorReply(
     "ERR the script needs LuaJIT for a function with '...' and more than three named parameters,"
     " which cannot run it here, and has changed nothing"
@@ -68,9 +68,11 @@ def library(definition):
         (THREE, b"Lua 5.1"),
         ("function(a, b, c, d, e) end, ...", b"Lua 5.1"),
         (f"'{FOUR}'", b"Lua 5.1"),
+        (f"function(a, b, c, d, ...) return arg, {THREE} end", b"Lua 5.1"),
         (FOUR, b"LuaJIT"),
-        ("function(a, --[[ ) ]] b,\nc, d, ...) end", b"LuaJIT"),
-        ("{} function unused:method(a, b, c, ...) end", b"LuaJIT"),  # `self` is the fourth
+        ("function(a, b, c, d, ...) return arg, ... end", b"LuaJIT"),
+        ("function(a, --[[ ) ]] b,\nc, d, ...) return ... end", b"LuaJIT"),
+        ("{} function unused:method(a, b, c, ...) return ... end", b"LuaJIT"),  # and `self`
         (f"function() return function() return {THREE}, {FOUR} end end", b"LuaJIT"),
     ],
 )
@@ -90,9 +92,10 @@ def functions(draw, depth=0):
     constants = draw(
         st.lists(st.sampled_from(["1.5", "''", r"'a\0'", "outer == true", "{[1]=nil}"]))
     )
-    values = ", ".join(constants + [source for source, _ in inner])
+    uses_dots = has_dots and draw(st.booleans())
+    values = ", ".join(constants + [source for source, _ in inner] + ["..."] * uses_dots)
     source = f"function({', '.join(parameters)}) local outer = outer return {values} end"
-    return source, (has_dots and count > 3) or any(needs for _, needs in inner)
+    return source, (uses_dots and count > 3) or any(needs for _, needs in inner)
 
 
 @pytest.mark.extended
@@ -167,13 +170,39 @@ def test_a_script_that_luajit_cannot_compile_is_refused(machine):
     assert REFUSED == read(machine, "EVAL_RO", rf"return '\q', {FOUR}", "0")
 
 
+@pytest.mark.plain
+def test_a_function_that_uses_arg_needs_no_luajit(machine, without_jit):
+    script = "local function last(a, b, c, d, ...) return arg[arg.n] end return last(1, 2, 3, 4, 5)"
+
+    assert 5 == read(machine, "EVAL_RO", script, "0")
+    assert 5 == write(machine, "EVAL", "return loadstring(ARGV[1])()", "0", script)
+
+
+def test_lua_makes_room_for_the_parameters_of_a_function_that_uses_arg():
+    parameters = ", ".join(f"p{index}" for index in range(150))
+    script = f"""
+        collectgarbage('stop')
+        local function uses_arg({parameters}, ...) return arg end
+        return coroutine.wrap(function()
+          local before = collectgarbage('count')
+          uses_arg()
+          return 1024 * (collectgarbage('count') - before)
+        end)()"""
+
+    growth_bytes = lupa_loader.load_lupa().LuaRuntime().execute(script)
+
+    # The stack holds each parameter twice. It starts with 45 slots, of 16 bytes each.
+    assert growth_bytes >= (2 * 150 - 45) * 16
+
+
 @needs_jit
 @pytest.mark.xfail(
-    reason="a script that runs in LuaJIT lacks the table `arg` of Lua 5.0; use `{...}` instead",
+    reason="if a function uses `...` and has more than three named parameters, the other functions"
+    " of its script lack the table `arg` of Lua 5.0; use `{...}` instead",
     raises=AssertionError,
 )
 def test_a_function_in_luajit_has_its_further_arguments_in_arg(machine):
-    script = "local function last(a, b, c, d, ...) return arg[arg.n] end return last(1, 2, 3, 4, 5)"
+    script = f"local unused = {FOUR} local function last(...) return arg[arg.n] end return last(5)"
 
     assert 5 == read(machine, "EVAL_RO", script, "0")
 

@@ -10,7 +10,7 @@ from leto.resp import ErrorReply
 from leto.steps import run_to_end
 
 TOO_MANY_STEPS = ErrorReply("ERR the script needs too many steps, and has changed nothing")
-SELECTS_ENGINE = {"Lua 5.1": "", "LuaJIT": "local _ = function(a, b, c, d, ...) end "}
+SELECTS_ENGINE = {"Lua 5.1": "", "LuaJIT": "local _ = function(a, b, c, d, ...) return ... end "}
 
 
 @pytest.fixture(params=SELECTS_ENGINE)
