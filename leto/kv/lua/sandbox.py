@@ -228,6 +228,20 @@ class Sandbox:
         interpreter.limit_memory(self._allowance)
         return self._register_and_close(interpreter, code)
 
+    def can_adopt_library(self, source: bytes) -> bool:
+        """Return whether a library that another shard has accepted can be stored here.
+
+        One that needs LuaJIT always can, even if this node cannot load it, because
+        `functions_by_library` tolerates that. The other shard may run an earlier release or have
+        another processor, and its changes of users arrive only together with its libraries.
+        """
+        compiled = self.compile(source, LIBRARY_CHUNK_NAME, is_limited=True)
+        if isinstance(compiled, ErrorReply):
+            return False
+        if compiled.needs_luajit:
+            return True
+        return not isinstance(self.load_library(source, is_limited=True), ErrorReply)
+
     def functions_by_library(self, sources: Mapping[bytes, bytes]) -> Mapping[bytes, Functions]:
         """Return the functions of all stored libraries, whose sources are given by name.
 

@@ -462,20 +462,17 @@ class SharedStateSync:
         if len(encoded_state) > bytes_max:
             return errors.too_large(len(encoded_state), bytes_max)
         for item, value in contents.items():
-            if own_state.contents.get(item) != value and not self._is_loadable(item, value):
+            if own_state.contents.get(item) != value and not self._can_adopt(item, value):
                 return _MALFORMED
         return shared_command(subcommand, encoded_state)
 
-    def _is_loadable(self, item: Item, value: bytes) -> bool:
-        """Return whether this node could load a user, a library or a setting with this value."""
+    def _can_adopt(self, item: Item, value: bytes) -> bool:
+        """Return whether this node can store a user, a library or a setting with this value."""
         kind, name = item
         if kind == USER:
             return not isinstance(parse_stored_user(value), ErrorReply)
         if kind == LIBRARY:
-            return b"\n" in value and not isinstance(
-                self._machine.sandbox.load_library(strip_shebang(value), is_limited=True),
-                ErrorReply,
-            )
+            return b"\n" in value and self._machine.sandbox.can_adopt_library(strip_shebang(value))
         # A `str` is the reason for rejecting the value.
         return name not in EVICTION_DEFAULTS or not isinstance(
             parse_eviction_parameter(name, value), str
