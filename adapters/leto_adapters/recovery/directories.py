@@ -8,17 +8,13 @@ from typing import Final
 
 import attrs
 
-from leto.raft.configuration import Member
 from leto.raft.types import EntryId
 from leto.salvage.merge import merge_logs
 from leto.salvage.scan import CannotSalvage, LogScan
-from leto.server.log.cluster_view import is_marked_as_visitor
-from leto.server.log.machine_files import MACHINE_DIRECTORY
 from leto.server.log.repair.state import REPLACING_FILE
 from leto.wal import Recovered, SegmentHead, SegmentReader, segment_number
-from leto_adapters.database.storage.store import find_store
 from leto_adapters.errors import Failed
-from leto_adapters.recovery.observations import ABSENT_VISITOR, Merge, Node, StoredNode
+from leto_adapters.recovery.observations import Merge, Node, StoredNode
 from leto_adapters.recovery.swap import find_set_aside
 from leto_adapters.restoring.sources import Source, describe_scan, read_directory
 from leto_adapters.stored_files.damaged_logs import (
@@ -168,16 +164,6 @@ def _attribute_nameless_logs(nodes: Sequence[StoredNode]) -> list[StoredNode]:
     ]
 
 
-def _role_of(member: Member, path: Path, scan: LogScan) -> str:
-    """Return a member's role, as the node in a directory has it."""
-    is_other = scan.owner is None or scan.owner.node_id != member.node_id
-    if is_other and is_marked_as_visitor(member):
-        with suppress(OSError):
-            if find_store(path / MACHINE_DIRECTORY):
-                return ABSENT_VISITOR
-    return member.role.value
-
-
 def _describe(path: Path, scan: LogScan, recovered: Recovered | None) -> StoredNode:
     """Describe a directory. `recovered` is None if a starting node would find its log damaged."""
     snapshot = recovered.head.snapshot if recovered and recovered.head else None
@@ -204,7 +190,7 @@ def _describe(path: Path, scan: LogScan, recovered: Recovered | None) -> StoredN
         last_id=last_id,
         members=tuple(
             [
-                Node(name=member.name, node_id=member.node_id, role=_role_of(member, path, scan))
+                Node(name=member.name, node_id=member.node_id, role=member.role.value)
                 for member in sorted(configuration.members, key=lambda member: member.name)
             ]
         ),

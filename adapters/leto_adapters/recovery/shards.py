@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 import attrs
 
 from leto.archive.histories import overlap
+from leto.raft.configuration import MemberRole
 from leto.raft.types import EntryId
 from leto.server.addresses import is_loopback_address
 from leto_adapters.recovery.observations import (
@@ -21,6 +22,7 @@ from leto_adapters.recovery.observations import (
     Observations,
     RunningNode,
     Shard,
+    StoredNode,
 )
 
 _IGNORED_ROLES = ("dividing", ABSENT_VISITOR)
@@ -188,8 +190,13 @@ def _update_nodes(shard: Shard, observations: Observations) -> Shard:
     leader = observations.leader_of(shard.shard_id)
     running_nodes = [leader] if leader else observations.intact_nodes_of(shard.shard_id)
     stored_nodes = [] if leader else observations.stored_nodes_of(shard.shard_id)
+    if running_nodes:
+        visitors = [node for node in running_nodes[0].members if node.role == ABSENT_VISITOR]
+        shard = attrs.evolve(shard, visitor_names=tuple([node.name for node in visitors]))
     configurations = [(node.last_id or EntryId(0, 0), node.members) for node in running_nodes]
-    configurations += [(node.last_id, node.members) for node in stored_nodes if node.members]
+    configurations += [
+        (node.last_id, _without_visitors(node, shard)) for node in stored_nodes if node.members
+    ]
     known_up_to, members = max(
         configurations, key=lambda item: item[0], default=(shard.known_up_to, shard.nodes)
     )
@@ -202,6 +209,14 @@ def _update_nodes(shard: Shard, observations: Observations) -> Shard:
             nodes.setdefault(running.name, Node(name=running.name, node_id=running.node_id))
     updated = [_with_report(nodes[name], shard, observations) for name in sorted(nodes)]
     return attrs.evolve(shard, nodes=tuple(updated), known_up_to=known_up_to)
+
+
+def _without_visitors(stored: StoredNode, shard: Shard) -> tuple[Node, ...]:
+    """Return the members in a directory, except for other nodes that are known to be visitors."""
+    names = set(shard.visitor_names) - {stored.name}
+    learners = [node for node in stored.members if node.role == MemberRole.LEARNER.value]
+    visitors = [node for node in learners if node.name in names]
+    return tuple([node for node in stored.members if node not in visitors])
 
 
 def _merge_nodes(shard: Shard, members: Sequence[Node]) -> dict[str, Node]:

@@ -1,13 +1,15 @@
 """Jobs on other machines vote only while they run, and hosts keep their votes."""
 
+import json
 import shutil
 from concurrent.futures import Future
+from datetime import UTC, datetime
 
 import pytest
 
 from leto.server.log import errors
 from leto.server.node_info import NodeInfo
-from leto_adapters.commands import recover, remove, send, status, upgrade
+from leto_adapters.commands import backup, recover, remove, send, status, upgrade
 from leto_adapters.database.node import visitors
 from leto_adapters.database.storage.machine import PageMachine
 from tests.leto_adapters.database.conftest import values, wait_for
@@ -30,6 +32,20 @@ def site(new_cluster, monkeypatch):
     assert values(site.connect(1)) == values(site.connect(2))
     yield site
     site.stop(JOB)  # while it still has a majority
+
+
+@pytest.fixture
+def site_with_absent_learner(new_cluster, monkeypatch):
+    """Return three running hosts, whose peers list a stopped learner with priority 0."""
+    monkeypatch.setenv("LETO_REQUIREPASS", "s3cret")
+    site = new_cluster(4).start(0, 1, 2).start(JOB, role="learner")
+    site.connect(JOB).execute("create table t (v)")
+    wait_for_role(site, ("learner", 1))
+    site.stop(JOB)
+    request = ["-a", site.addresses[0], "RAFT", "PRIORITY", name_of(site, JOB), "0"]
+    wait_for(lambda: send.main(request) == 0)
+    wait_for_role(site, AWAY)
+    return site
 
 
 def name_of(site, machine):
@@ -66,18 +82,40 @@ def test_a_finished_job_has_no_vote_and_fails_neither_the_status_nor_an_upgrade(
     assert 0 == remove.main([name_of(site, JOB), "-a", site.addresses[0]])
 
 
+def plan_recovery(site, capsys, *arguments):
+    capsys.readouterr()
+    recover.main(["-a", site.addresses[0], "--json", *map(str, arguments)])
+    return json.loads(capsys.readouterr().out)
+
+
 def test_a_recovery_waits_for_no_finished_job(site, capsys, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     visit(site)
     wait_for(lambda: recover.main(["-a", site.addresses[0]]) == 0)
+    assert 0 == backup.main(["backup", "-a", site.addresses[0]])
+    rollback = ["backup", "--before", datetime.now(UTC).isoformat(), "--no-preview"]
+    plan_recovery(site, capsys, *rollback, "--yes")
     site.stop()
-    capsys.readouterr()
 
-    recover.main(["-a", site.addresses[0], "--json", *map(str, site.directories[:JOB])])
+    plan = plan_recovery(site, capsys, *rollback, "--dry-run", *site.directories[:JOB])
 
-    plan = capsys.readouterr().out
-    assert name_of(site, 2) in plan
-    assert name_of(site, JOB) not in plan
+    assert sorted(name_of(site, host) for host in range(JOB)) == plan["must_be_stopped"]
+
+
+def test_a_recovery_from_a_directory_names_a_learner_with_priority_0_that_has_later_commits(
+    site_with_absent_learner, capsys, monkeypatch, tmp_path
+):
+    monkeypatch.chdir(tmp_path)
+    site = site_with_absent_learner
+    values(site.connect(0))
+    site.stop(0)
+    site.start(JOB, role="learner").connect(JOB).execute("insert into t values (7)")
+    site.stop(JOB, 1, 2)
+
+    plan = plan_recovery(site, capsys, "--dry-run", site.directories[0])
+
+    assert name_of(site, JOB) in plan["must_be_stopped"]
+    assert name_of(site, JOB) in plan["notes"][0]  # its directory may lose less
 
 
 def test_a_visitor_votes_again_whenever_it_runs_even_with_an_empty_directory(site):
@@ -198,17 +236,10 @@ def test_another_absent_learner_fails_the_status(site, priority):
 
 
 def test_an_absent_learner_with_priority_0_fails_the_status_if_the_hosts_list_it(
-    new_cluster, monkeypatch
+    site_with_absent_learner, monkeypatch
 ):
-    monkeypatch.setenv("LETO_REQUIREPASS", "s3cret")
     monkeypatch.setattr("leto.server.admin.health.STALL_US", 500_000)
-    site = new_cluster(4).start(0, 1, 2).start(JOB, role="learner")
-    site.connect(JOB).execute("create table t (v)")
-    wait_for_role(site, ("learner", 1))
-    site.stop(JOB)
-    request = ["-a", site.addresses[0], "RAFT", "PRIORITY", name_of(site, JOB), "0"]
-    wait_for(lambda: send.main(request) == 0)
-    wait_for_role(site, AWAY)
+    site = site_with_absent_learner
 
     assert 1 == status.main([site.addresses[0]])
     wait_for(lambda: any("problem0" in info_of(each) for each in site.addresses[:JOB]))
