@@ -1,7 +1,13 @@
 """The `while` loops of a program, in which a thread may spin until another one sets a variable.
 
 Python would switch threads there. Their rounds are therefore counted, and after many the thread
-lets time pass; see `SimulatedThread.on_round`. A loop is *idle* if it only tests a condition.
+lets time pass; see `SimulatedThread.on_round`. How quickly depends on the kind of loop:
+
+1. An *idle* loop only tests a condition. Time passes soon, in growing steps.
+2. A loop that *works until stopped* does not touch what its condition tests, so it needs another
+   thread too. Time passes later, in growing steps.
+3. Any other loop may be a computation that ends by itself. Time passes at about the speed of real
+   Python, because timeouts would otherwise expire that are long enough in reality.
 
 Counting needs a tracer, which makes Python 3.11 about twice as slow. So threads that are not traced
 for their stalls get one only if the source of the code that starts them seems able to spin.
@@ -13,10 +19,12 @@ import linecache
 import re
 import warnings
 from collections.abc import Mapping
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from itertools import pairwise
 from types import CodeType
 from typing import Final
+
+from leto_sim.hosts.current import outside
 
 _OTHER_LOOPS: Final = {"FOR_ITER", "GET_ANEXT", "SEND"}  # the starts of `for` and `await`
 _CALLS: Final = {"CALL", "CALL_FUNCTION_EX", "CALL_KW"}
@@ -34,10 +42,26 @@ _WAITING: Final = re.compile(
 _QUERY: Final = re.compile(r"_?(is|has)_\w+|all|any|done|empty|full|len|locked|qsize|running")
 
 
+class Loop:
+    """A `while` loop whose rounds begin at a line of a file."""
+
+    def __init__(self, path: str, line: int) -> None:
+        self._path, self._line = path, line
+        self.is_idle = True
+
+    @cached_property
+    def works_until_stopped(self) -> bool:
+        """Whether only another thread seems able to end it. The first use parses the file."""
+        with outside():
+            loops = _parse_loops(self._path) or []
+        around = [one for one in loops if one.lineno <= self._line <= (one.end_lineno or 0)]
+        return bool(around) and _works_until_stopped(around[-1])
+
+
 @lru_cache(maxsize=8_192)
-def find_while_loops(code: CodeType) -> Mapping[int, bool]:
-    """Return the line at which each round of a `while` loop begins, and whether it is idle."""
-    loops: dict[int, bool] = {}
+def find_while_loops(code: CodeType) -> Mapping[int, Loop]:
+    """Return the `while` loops of some code, by the line at which each round begins."""
+    loops: dict[int, Loop] = {}
     if _BACKWARD_JUMPS.isdisjoint(code.co_code[::2]):  # disassembling is slow
         return loops
     instructions = [one for one in dis.get_instructions(code) if one.opname != "EXTENDED_ARG"]
@@ -46,7 +70,8 @@ def find_while_loops(code: CodeType) -> Mapping[int, bool]:
             body = [one for one in instructions if jump.argval <= one.offset <= jump.offset]
             line = body[0].positions and body[0].positions.lineno
             if line and body[0].opname not in _OTHER_LOOPS:
-                loops[line] = loops.get(line, True) and _is_idle(body)
+                loop = loops.setdefault(line, Loop(code.co_filename, line))
+                loop.is_idle &= _is_idle(body)
     return loops
 
 
@@ -70,16 +95,23 @@ def _is_idle(body: list[dis.Instruction]) -> bool:
 @lru_cache(maxsize=1_024)
 def may_have_spin(path: str) -> bool:
     """Return whether a file has a `while` loop that seems neither to wait nor to end by itself."""
+    loops = _parse_loops(path)
+    if loops is None:
+        return True
+    return any(not any(map(_waits, ast.walk(loop))) and not _advances(loop) for loop in loops)
+
+
+def _parse_loops(path: str) -> list[ast.While] | None:
+    """Return the `while` loops of a file, the outer ones first, or None if it cannot be parsed."""
     lines = linecache.getlines(path)
     if not any(map(_WHILE.match, lines)):  # parsing is slow
-        return False
+        return []
     try:
         with warnings.catch_warnings(action="ignore"):
             tree = ast.parse("".join(lines))
     except (RecursionError, SyntaxError, ValueError):
-        return True
-    loops = (node for node in ast.walk(tree) if isinstance(node, ast.While))
-    return any(not any(map(_waits, ast.walk(loop))) and not _advances(loop) for loop in loops)
+        return None
+    return [node for node in ast.walk(tree) if isinstance(node, ast.While)]
 
 
 def _waits(node: ast.AST) -> bool:
@@ -103,6 +135,30 @@ def _advances(loop: ast.While) -> bool:
             if updated & _names_in(loop.test, ast.Load):
                 return True
     return False
+
+
+def _works_until_stopped(loop: ast.While) -> bool:
+    """Return whether a loop ends only by testing variables that its work does not mention."""
+    conditions, work = list(ast.walk(loop.test)), list[ast.AST]()
+    for statement in loop.body:
+        match statement:
+            case ast.If(test=test, body=[ast.Break() | ast.Return()], orelse=[]):
+                conditions += ast.walk(test)
+            case _:
+                work += ast.walk(statement)
+    if any(isinstance(node, ast.Break | ast.Raise | ast.Return) for node in work):
+        return False
+    if any(map(_may_change_state, conditions)):
+        return False
+    tested = {node.id for node in conditions if isinstance(node, ast.Name)}
+    return bool(tested) and tested.isdisjoint(one.id for one in work if isinstance(one, ast.Name))
+
+
+def _may_change_state(node: ast.AST) -> bool:
+    match node:
+        case ast.Call(func=ast.Attribute(attr=name) | ast.Name(id=name)):
+            return not _QUERY.fullmatch(name)
+    return isinstance(node, ast.Call | ast.NamedExpr)
 
 
 def _names_in(tree: ast.AST, use: type[ast.expr_context]) -> set[str]:

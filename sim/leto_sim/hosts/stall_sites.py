@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import attrs
 
 from leto_sim.hosts.frames import is_installed, module_of, package_of
-from leto_sim.hosts.loops import find_while_loops, may_have_spin
+from leto_sim.hosts.loops import Loop, find_while_loops, may_have_spin
 from leto_sim.hosts.points import Point
 from leto_sim.hosts.threads import PointKind, SimulatedThread, current_thread
 from leto_sim.hosts.tracing import LineTracer, Selected, find_updates
@@ -130,7 +130,7 @@ class Sites:
     _line_counts: dict[tuple[object, ...], int] = attrs.field(factory=dict, init=False)
     _chosen_lines: dict[int, Collection[int]] = attrs.field(factory=dict, init=False)  # by code ID
 
-    def new_tracer(self, on_round: Callable[[bool], None]) -> LineTracer:
+    def new_tracer(self, on_round: Callable[[Loop], None]) -> LineTracer:
         """Return a tracer that reports the chosen lines as points, and the rounds of all loops."""
         select, on_line = self._select_lines, self._reach_line
         if self.on_any_line is not None:
@@ -238,7 +238,7 @@ class Sites:
         return None
 
 
-def new_loop_tracer(on_round: Callable[[bool], None]) -> LineTracer:
+def new_loop_tracer(on_round: Callable[[Loop], None]) -> LineTracer:
     """Return a tracer that reports no points, but only the rounds of loops."""
     return LineTracer(partial(_add_loops, _ignore), _ignore, _ignore, on_round)
 

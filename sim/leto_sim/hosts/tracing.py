@@ -10,6 +10,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
 from leto_sim.hosts.aborts import simulator_step
+from leto_sim.hosts.loops import Loop
 
 # A tracer runs on the program's stack, which the program may have exhausted.
 TRACING: Final = simulator_step("tracing a thread", RecursionError)
@@ -24,7 +25,7 @@ class Selected(NamedTuple):
 
     lines: Collection[int] = ()
     offsets: Collection[int] = ()
-    loops: Mapping[int, bool] = {}
+    loops: Mapping[int, Loop] = {}
 
 
 @lru_cache(maxsize=8_192)
@@ -66,7 +67,7 @@ class LineTracer:
         select: Returns what to report in a frame's code, or None to ignore its whole module.
         on_line: Called before each such line.
         on_instruction: Called before each such instruction.
-        on_round: Called before each round of such a loop, with whether that is idle.
+        on_round: Called before each round of such a loop.
 
     Attributes:
         is_blocked: Whether other tools have left no way to trace.
@@ -77,7 +78,7 @@ class LineTracer:
         select: Callable[[FrameType], Selected | None],
         on_line: Callable[[FrameType], None],
         on_instruction: Callable[[FrameType], None],
-        on_round: Callable[[bool], None],
+        on_round: Callable[[Loop], None],
     ) -> None:
         self.is_blocked = False
         self._select, self._on_line, self._on_instruction = select, on_line, on_instruction

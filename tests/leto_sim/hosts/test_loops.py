@@ -8,8 +8,8 @@ from textwrap import dedent
 
 import pytest
 
-from leto_sim.hosts import HostWorld, Stuck, dispatcher
-from leto_sim.hosts.loops import may_have_spin
+from leto_sim.hosts import HostWorld, Stuck, dispatcher, threads
+from leto_sim.hosts.loops import Loop, may_have_spin
 from leto_sim.hosts.selection import Selection
 from leto_sim.hosts.stalls import Hold, StallPlan
 
@@ -133,11 +133,6 @@ def test_a_loop_that_works_in_its_condition_takes_no_time():
     assert 0 == HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
 
 
-@pytest.mark.xfail(
-    reason="millions of rounds of `while` loops beside another thread take seconds of simulated"
-    " time, so timeouts expire; use a `for` loop, or less data",
-    raises=AssertionError,
-)
 def test_a_long_computation_ends_before_a_generous_timeout():
     def main():
         thread = threading.Thread(target=count_to, args=(1_600_000,))  # about 0.1 s in reality
@@ -146,6 +141,56 @@ def test_a_long_computation_ends_before_a_generous_timeout():
         return thread.is_alive()
 
     assert not HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
+
+
+def test_a_loop_that_works_until_it_is_stopped_skips_most_rounds():
+    def main():
+        stop, count = threading.Event(), 0
+        threading.Timer(0.1, stop.set).start()
+        while not stop.is_set():
+            count += 1
+        return count
+
+    # At the speed of a computation, it would take two million rounds.
+    assert HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main)) < 600_000
+
+
+def test_a_spin_that_looks_like_a_computation_speeds_up_in_the_end(monkeypatch):
+    def main():
+        done, count = [], 0
+        threading.Timer(0.05, done.append, [True]).start()
+        while not done.copy():
+            count += 1
+        return count
+
+    monkeypatch.setattr(threads, "_COMPUTING_STEPS_MAX", 100)
+
+    # At the speed of a computation, it would take a million rounds.
+    assert HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main)) < 500_000
+
+
+@pytest.mark.parametrize(
+    "loop, works_until_stopped",
+    [
+        ("while not self.done: count += 1", True),
+        ("while not stop.is_set(): cache.get(key)", True),
+        ("while True:\n count += 1\n if worker.is_done: break", True),
+        ("while count < limit: count += 1", False),
+        ("while stack: visit(stack.pop())", False),
+        ("while not self.done: self.step()", False),
+        ("while step(): count += 1", False),
+        ("while node := node.next: count += 1", False),
+        ("while True: total += next(numbers)", False),
+        ("while not stop:\n count += 1\n if count > limit: break", False),
+        ("while not stop:\n try: next(numbers)\n except StopIteration: break", False),
+        ("while not stop:\n while count < limit: count += 1", False),
+        ("while ?", False),
+    ],
+)
+def test_a_loop_that_may_end_by_itself_is_a_computation(tmp_path, loop, works_until_stopped):
+    (path := tmp_path / "program.py").write_text(loop)
+
+    assert works_until_stopped == Loop(str(path), len(loop.splitlines())).works_until_stopped
 
 
 @pytest.mark.parametrize(
