@@ -113,3 +113,58 @@ def test_a_restarting_node_of_an_unknown_shard_is_not_taken_for_another_cluster(
     world.run(11_000)  # longer than the pause between two rounds of probes
 
     assert [] == [log.event for log in staying.logs if "TWO CLUSTERS" in log.event]
+
+
+@pytest.mark.xfail(
+    reason="a shard that has missed a split reports TWO CLUSTERS while a node of the new shard loads"
+    " its snapshot at a member's address; move no data away, and wait until that node has loaded",
+    raises=AssertionError,
+)
+def test_a_restarting_node_of_an_unknown_shard_at_a_members_address_is_no_other_cluster(
+    world, staying, moving
+):
+    split(world, staying, moving, 8192)
+    absent = add_learner(world, staying)
+    absent.kill()
+    staying.kill()
+    unknown = add_learner(world, moving)
+    split(world, moving, unknown, 12288)
+    assert OK == world.client(unknown).execute("SNAPSHOT")
+    moving.kill()
+    unknown.kill()
+    unknown.settings = attrs.evolve(unknown.settings, peer_bind=absent.settings.peer_bind)
+    unknown.start_with_held_disk()
+    while not unknown.is_loading_snapshot():
+        unknown.do_one_job()
+
+    staying.start()
+    world.run(1_000)
+
+    assert [] == [log.event for log in staying.logs if "TWO CLUSTERS" in log.event]
+
+
+@pytest.mark.xfail(
+    reason="a shard that has missed a split reports TWO CLUSTERS while a node at an address in -join"
+    " joins the new shard; move no data away, and wait until that node has caught up",
+    raises=AssertionError,
+)
+def test_a_node_that_joins_an_unknown_shard_is_not_taken_for_another_cluster(
+    world, staying, moving
+):
+    split(world, staying, moving, 8192)
+    staying.kill()
+    unknown = add_learner(world, moving)
+    split(world, moving, unknown, 12288)
+    moving.kill()
+    joining = world.machine(4, join=3, **SETTINGS)
+    joining.start_with_held_disk()
+    while joining.node.status.cluster_view is None or not joining.raft.configuration.members:
+        world.run_until(lambda: joining.jobs)
+        joining.do_one_job()
+    unknown.kill()
+
+    staying.settings = attrs.evolve(staying.settings, join="127.0.0.1:4379")
+    staying.start()
+    world.run(11_000)  # longer than the pause between two rounds of probes
+
+    assert [] == [log.event for log in staying.logs if "TWO CLUSTERS" in log.event]
