@@ -163,5 +163,9 @@ def test_the_error_for_an_unhashable_type_argument_names_the_field():
     class Mailer(Machine, Generic[T]):
         addresses: list[T]
 
-    with pytest.raises(NotPlain, match=r"Mailer\.addresses: .* unhashable"):
-        Mailer[Annotated[str, {"format": "email"}]]()
+    # Newer versions of `typing` hide the errors that a call of `Mailer[...]` itself would raise.
+    class Newsletter(Mailer[Annotated[str, {"format": "email"}]]):
+        pass
+
+    with pytest.raises(NotPlain, match=r"Newsletter\.addresses: .* unhashable"):
+        Newsletter()
