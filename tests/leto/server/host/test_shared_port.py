@@ -2,7 +2,7 @@ import pytest
 
 from leto.resp import PONG
 from leto.server.host.shared_port import NEW_CONNECTIONS_MAX, SILENT_CONNECTIONS_MAX
-from leto.server.world import Port
+from leto.server.world import OutputBacklog, Port
 from leto.wire import FRAME_MAGIC
 from tests.leto.server.program.test_program import founded
 
@@ -30,6 +30,26 @@ def test_the_first_bytes_tell_a_client_from_a_node(world, machine, pieces):
 
     assert [PONG] == client.received()
     assert not client.is_closed
+
+
+def test_a_command_may_begin_with_the_first_byte_of_a_frame(world, machine):
+    client = world.client(machine, Port.PEER)
+
+    client.send_raw(FRAME_MAGIC[:1] + b"EAVE b\r\n")
+
+    assert 1 == client_count(machine)
+
+
+def test_the_backlog_and_the_end_of_a_connection_reach_its_client(world, machine):
+    client = world.client(machine, Port.PEER)
+    assert PONG == client.execute("PING")
+
+    machine.tell(OutputBacklog(client.connection, machine.settings.limits.output_soft_bytes + 1))
+    world.settle()
+    assert client.connection in machine.paused
+    client.disconnect()
+
+    assert 0 == client_count(machine)
 
 
 @pytest.mark.parametrize("pieces", [[FRAME_MAGIC], [FRAME_MAGIC[:1], FRAME_MAGIC[1:]]])
