@@ -1,4 +1,7 @@
-"""A client's choice of a node, if one of them accepts connections but never answers."""
+"""A client's choice of a node, if one of them accepts connections but never answers.
+
+The tests with `in_virtual_time` leave at most 0.2 s to spare, so `--real-time` does not apply.
+"""
 
 import asyncio
 import socket
@@ -7,6 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 import pytest
 
 from leto_adapters.client import NoAnswer, connect
+from tests.support.leases import in_virtual_time
 
 pytestmark = [pytest.mark.extended, pytest.mark.virtual_time]
 
@@ -86,6 +90,7 @@ async def test_a_client_whose_patience_ends_leaves_a_silent_node():
 
 
 @pytest.mark.parametrize("other_delays_s, number", [([0], 2), ([None, 0], 3)])
+@in_virtual_time
 async def test_the_first_try_of_a_new_client_passes_a_silent_node(other_delays_s, number):
     async with connected(other_delays_s) as (first, ask):
         first.freeze()
@@ -95,6 +100,7 @@ async def test_the_first_try_of_a_new_client_passes_a_silent_node(other_delays_s
 
 
 @pytest.mark.parametrize("other_delays_s", [[0.6, 0.6], [None], [1_000]])
+@in_virtual_time
 async def test_a_new_client_keeps_a_slow_handshake_if_no_other_node_is_faster(other_delays_s):
     async with connected(other_delays_s) as (first, ask):
         first.delay_s = 0.6  # for each of the handshake's two commands, and for the request
@@ -102,6 +108,7 @@ async def test_a_new_client_keeps_a_slow_handshake_if_no_other_node_is_faster(ot
         assert 1 == await try_for(2, ask)
 
 
+@in_virtual_time
 async def test_a_client_stays_at_a_slow_node_that_answers_between_its_timeouts():
     async with connected() as (first, ask):
         await ask()
