@@ -41,7 +41,7 @@ CASES = {
     "archive": (Path("kept"), "kept", "services.archive.directory.name", "kept"),
     "archive_keep": ("2h", "2h", "services.archive.retention_ms", 7_200_000),
     "priority": (0, "0", "settings.priority", 0),
-    "role": ("voter", "voter", "settings.role", MemberRole.VOTER),
+    "role": ("learner", "learner", "settings.role", MemberRole.LEARNER),
     "repair": (False, "no", "settings.repairs", False),
     "pass_over": ([5, 8], "5,8", "settings.pass_over", (5, 8)),
 }
@@ -108,12 +108,13 @@ INTERFACES = {
 }
 
 
+# The two secrets exclude each other, and a learner of the database does not ask for priority 0.
 @pytest.mark.extended
-@pytest.mark.parametrize("omitted", ["secret", "secret_file"])
+@pytest.mark.parametrize("omitted", [("secret", "priority"), ("secret_file", "role")], ids=" ".join)
 @pytest.mark.parametrize("interface", INTERFACES)
 def test_each_option_passes_through_each_interface(interface, omitted):
     certs.create_certificates(Path("c"), [])
-    options = {name: CASES[name][0] for name in DEFAULTS if name != omitted}
+    options = {name: CASES[name][0] for name in DEFAULTS if name not in omitted}
     options["tls"] = Tls(TlsFiles(certificate="c/node.crt", key="c/node.key", authority="c/ca.crt"))
     if interface == "flags":
         del options["config"]
