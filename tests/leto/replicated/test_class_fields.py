@@ -3,6 +3,7 @@
 import dataclasses
 import gc
 import pickle
+import sys
 import typing
 import warnings
 import weakref
@@ -169,3 +170,18 @@ def test_the_error_for_an_unhashable_type_argument_names_the_field():
 
     with pytest.raises(NotPlain, match=r"Newsletter\.addresses: .* unhashable"):
         Newsletter()
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    (3, 11, 9) <= sys.version_info < (3, 12) or sys.version_info >= (3, 12, 3),
+    reason="a call such as `Box[complex]()` accepts a type argument that cannot be stored, and"
+    " treats it as `Any`; derive a class from `Box[...]` to have it checked",
+    raises=pytest.fail.Exception,
+)
+def test_a_type_argument_that_cannot_be_stored_is_rejected():
+    class Box(Machine, Generic[T]):
+        items: list[T]
+
+    with pytest.raises(NotPlain, match=r"Box\.items"):
+        Box[complex]()

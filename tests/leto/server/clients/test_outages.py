@@ -470,3 +470,20 @@ def test_a_full_follower_heeds_watched_keys(world, is_changed):
     client.execute("EXEC")
 
     assert is_changed == world.client(leader).execute("EXISTS a")
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="WATCH times out at a follower whose disk is full and that has fallen behind; use"
+    " another node",
+    raises=AssertionError,
+)
+def test_a_full_follower_that_is_behind_accepts_watch(world):
+    leader, full, _ = start(world, Limits())
+    fill_disk(world, full)
+    assert OK == world.client(leader).execute("SET a 1")
+
+    (client,) = connect(world, full, ["WATCH a"])
+    world.run(10_000)
+
+    assert [OK] == client.received()
