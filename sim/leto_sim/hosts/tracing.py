@@ -170,10 +170,10 @@ class LineTracer:
 
     def _on_jump_event(self, code: CodeType, source: int, target: int) -> object:
         """Report each round of a loop within one line, such as a comprehension, like `settrace`."""
-        frame = sys._getframe(1)  # noqa: SLF001 - documented
-        if target > source or _line_at(code, target) != frame.f_lineno:
+        line = _line_at(code, source)  # in Python 3.12, the frame already has the target's line
+        if target > source or line is None or _line_at(code, target) != line:
             return _MONITORING.DISABLE
-        return self._report_line(frame, frame.f_lineno)
+        return self._report_line(sys._getframe(1), line)  # noqa: SLF001 - documented
 
     def _on_instruction_event(self, code: CodeType, offset: int) -> object:
         if offset not in self._selected[id(code)].offsets:
