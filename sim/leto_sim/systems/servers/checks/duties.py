@@ -5,6 +5,7 @@ deletion of another shard's keys are part of `ServerSystem.settle`.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from leto.kv import KeyValueMachine
@@ -68,21 +69,26 @@ def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
     the log of each shard. The timeout does not include the pauses that the settings require
     between the chunks of two snapshots: the one that a node may be writing already, and the next.
     If these pauses alone exceed it, the data may outgrow each snapshot, so the node is excused.
+
+    The obsolete files are awaited afterwards, with a timeout of their own, because they include
+    the snapshot that a node may have begun by then.
     """
     config, limits = system.scenario.config, system.scenario.limits
     applied_indexes: dict[str, int] = {}
     first_files: dict[str, list[str]] = {}
 
-    def find_backlog(machine: ServerMachine) -> str:
-        if machine.incarnation is None or not machine.has_started or machine.needs_repair:
-            return ""
+    def find_old_entries(machine: ServerMachine) -> str:
+        assert machine.incarnation is not None
         applied_index = machine.incarnation.status.last_applied
         applied_index = min(applied_index, applied_indexes.setdefault(machine.name, applied_index))
         kept_count = applied_index - machine.disk.durable_state.log.before_log.index
         has_limit = not config.snapshot_amplification_max  # which depends on the snapshot's size
         if has_limit and kept_count >= config.snapshot_after_entries + config.trailing_entries:
             return f"keeps {kept_count} entries up to entry {applied_index} in its log"
-        files = [*obsolete_files(machine)]  # these include the snapshot that is being written
+        return ""
+
+    def find_old_files(machine: ServerMachine) -> str:
+        files = [*obsolete_files(machine)]
         files = [name for name in first_files.setdefault(machine.name, files) if name in files]
         return f"keeps the obsolete files {', '.join(files)}" if files else ""
 
@@ -93,14 +99,17 @@ def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
             2 * (snapshot_bytes // limits.snapshot_chunk_bytes) * limits.snapshot_chunk_interval_us
         )
 
-    def find_unexcused_backlog(machine: ServerMachine) -> str:
+    def unless_excused(find_backlog: Callable[[ServerMachine], str], machine: ServerMachine) -> str:
+        if machine.incarnation is None or not machine.has_started or machine.needs_repair:
+            return ""
         backlog = find_backlog(machine)
         if backlog and pauses_us(machine) > _TIMEOUT_US:
             system.journal.count_exemption(Exemption.SNAPSHOT_PACED_SLOWLY)
             return ""
         return backlog
 
-    _await_duty(system, COMPACTS, find_unexcused_backlog, write, pauses_us)
+    for find_backlog in (find_old_entries, find_old_files):
+        _await_duty(system, COMPACTS, partial(unless_excused, find_backlog), write, pauses_us)
 
 
 def _await_duty(
