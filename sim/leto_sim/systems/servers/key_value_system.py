@@ -1,7 +1,7 @@
 """A cluster of key-value servers, and the final checks of their data."""
 
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final, get_args
 
 from leto.kv import KeyValueMachine
@@ -16,18 +16,21 @@ from leto_sim.systems.servers.checks.key_comparison import (
     restore_machine,
 )
 from leto_sim.systems.servers.clients.redis_client import (
+    ClientBehaviour,
     strings_in,
 )
 from leto_sim.systems.servers.nemesis import CORRUPTED_KEY
 from leto_sim.systems.servers.observer import ServerIncarnation
+from leto_sim.systems.servers.operator import is_acknowledged
 from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.systems.servers.sharding.ownership import Shard
 from leto_sim.systems.servers.system import ServerSystem
 from leto_sim.world.result import PropertyViolated
-from leto_sim.world.time import SECOND
+from leto_sim.world.time import MS, SECOND
 
 COUNTERS_ACCURATE: Final = "key counts and memory use are the same after a restore"
 _PROGRESS_KEY: Final = b"progress"
+_PROGRESS_BEHAVIOUR: Final = ClientBehaviour(think_us=50 * MS, avoids_rejecting_node=True)
 _POLL_INTERVAL_US: Final = SECOND // 4
 _SHARED_SETTINGS_READS: Final = (
     (b"ACL", b"LIST"),
@@ -77,7 +80,7 @@ class KeyValueSystem(ServerSystem):
         """Run until a write succeeds. A memory limit rejects SET, but not DEL.
 
         The client picks a random address, so the healed nodes are listed several times; the others
-        take seconds to reject a write.
+        take seconds to reject a write. So does a healed node that cannot reach an unhealed leader.
         """
         write = (b"DEL", _PROGRESS_KEY) if self.may_limit_memory else (b"SET", _PROGRESS_KEY, b"")
         healed_addresses = [
@@ -85,7 +88,11 @@ class KeyValueSystem(ServerSystem):
             for machine in self.cluster.machines
             if machine.name in self._healed_quorum
         ]
-        self.execute(write, [*self.cluster.addresses, *healed_addresses * len(self.node_names)])
+        addresses = [*self.cluster.addresses, *healed_addresses * len(self.node_names)]
+        send = partial(self.server_operator.send_command, addresses, write, is_acknowledged)
+        self.await_reply(
+            partial(send, behaviour=_PROGRESS_BEHAVIOUR), f"{b' '.join(write)!r} is not answered"
+        )
 
     def _lift_limits(self) -> None:
         """Remove any memory limit, through every node so that no shard keeps it."""

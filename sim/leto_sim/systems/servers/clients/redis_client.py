@@ -88,6 +88,7 @@ class ClientBehaviour:
     farewell_chance: float = 0.0  # append QUIT to a pipeline
     outstanding_max: int = 32  # 1: wait for all replies to each pipeline
     sends_singly: bool = False  # use a separate write for each command of a pipeline
+    avoids_rejecting_node: bool = False  # always switch to a different node after a rejection
     follows: bool = True  # follow redirects to the leader
     is_plain: bool = False  # not cluster-aware, so it must never receive MOVED
 
@@ -334,9 +335,12 @@ class RedisClient:
         if self._has_sent_quit:
             self._next_action_at = self._now + behaviour.patience_us
             return
-        leave_chance = 0.5 if is_refused else behaviour.leave_chance
+        addresses, leave_chance = self._addresses, 0.5 if is_refused else behaviour.leave_chance
+        if is_refused and behaviour.avoids_rejecting_node:
+            others = [address for address in addresses if address != self._target_address]
+            addresses, leave_chance = others or addresses, 1
         if self._rng.random() < leave_chance:
-            self._target_address = self._rng.choice(self._addresses)
+            self._target_address = self._rng.choice(addresses)
             self._close_connection()
         self._schedule_next_action(behaviour.retry_us if is_refused else behaviour.think_us)
 
