@@ -1,7 +1,7 @@
 """A cluster of key-value servers, and the final checks of their data."""
 
 from collections.abc import Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from typing import Any, Final, get_args
 
 from leto.kv import KeyValueMachine
@@ -21,7 +21,6 @@ from leto_sim.systems.servers.clients.redis_client import (
 )
 from leto_sim.systems.servers.nemesis import CORRUPTED_KEY
 from leto_sim.systems.servers.observer import ServerIncarnation
-from leto_sim.systems.servers.operator import is_acknowledged
 from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.systems.servers.sharding.ownership import Shard
 from leto_sim.systems.servers.system import ServerSystem
@@ -89,10 +88,7 @@ class KeyValueSystem(ServerSystem):
             if machine.name in self._healed_quorum
         ]
         addresses = [*self.cluster.addresses, *healed_addresses * len(self.node_names)]
-        send = partial(self.server_operator.send_command, addresses, write, is_acknowledged)
-        self.await_reply(
-            partial(send, behaviour=_PROGRESS_BEHAVIOUR), f"{b' '.join(write)!r} is not answered"
-        )
+        self.execute(write, addresses, _PROGRESS_BEHAVIOUR)
 
     def _lift_limits(self) -> None:
         """Remove any memory limit, through every node so that no shard keeps it."""

@@ -25,7 +25,12 @@ from leto_sim.systems.servers.clients.objects import ObjectFactory
 from leto_sim.systems.servers.clients.redis_client import ClientBehaviour
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 from leto_sim.systems.servers.nemesis import ServerNemesis
-from leto_sim.systems.servers.operator import ServerOperator, is_acknowledged, is_not_rejected
+from leto_sim.systems.servers.operator import (
+    OPERATOR_BEHAVIOUR,
+    ServerOperator,
+    is_acknowledged,
+    is_not_rejected,
+)
 from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
@@ -189,10 +194,21 @@ class ServerSystem(ClusterSystem):
             f"the nodes {names} do not learn that they were removed",
         )
 
-    def execute(self, request: Request, addresses: Sequence[str] = ()) -> Reply:
+    def execute(
+        self,
+        request: Request,
+        addresses: Sequence[str] = (),
+        behaviour: ClientBehaviour = OPERATOR_BEHAVIOUR,
+    ) -> Reply:
         """Send a request to `addresses`, or to any node, until it is executed; return the reply."""
         addresses = addresses or self.cluster.addresses
-        send = partial(self.server_operator.send_command, addresses, request, is_acknowledged)
+        send = partial(
+            self.server_operator.send_command,
+            addresses,
+            request,
+            is_acknowledged,
+            behaviour=behaviour,
+        )
         return self.await_reply(send, f"{b' '.join(request)!r} is not answered")
 
     def await_reply(
