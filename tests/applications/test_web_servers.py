@@ -15,6 +15,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection, HTTPException
+from itertools import dropwhile
 from pathlib import Path
 
 import pytest
@@ -194,8 +195,18 @@ def hosts_under_load(root, server):
                 host.kill()
 
 
+def is_before_bootstrap(outcome):
+    return "has no cluster yet" in outcome.get("error", "")
+
+
 def failures(hosts):
-    return [each for host in hosts for each in host.outcomes() if "error" in each]
+    """Return the failed queries. A host's first ones may time out while the others still start."""
+    return [
+        each
+        for host in hosts
+        for each in dropwhile(is_before_bootstrap, host.outcomes())
+        if "error" in each
+    ]
 
 
 def check_outcomes(hosts):
