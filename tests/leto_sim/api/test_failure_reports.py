@@ -3,6 +3,7 @@
 import random
 import re
 from collections import Counter
+from functools import partial
 from textwrap import dedent
 from types import SimpleNamespace
 
@@ -209,7 +210,8 @@ class PopsTheNewest(Queue):
 @pytest.mark.parametrize("level", ["node", pytest.param("server", marks=pytest.mark.thorough)])
 def test_a_result_that_the_model_rejects_is_reduced_to_commands(level, tmp_path):
     workload = CommandWorkload(commands=QUEUE_COMMANDS, model=QueueModel())
-    result = simulate(PopsTheNewest, level=level, seed=1, events=700, workload=workload)
+    run = partial(simulate, PopsTheNewest, level=level, events=700, workload=workload)
+    result = next(result for seed in range(1, 11) if (result := run(seed=seed)).violation)
 
     report = FailureReport(path=tmp_path / "it").describe(SimulationFailed(result), None)
 
