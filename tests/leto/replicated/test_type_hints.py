@@ -204,6 +204,7 @@ def test_a_wrapper_can_be_added_or_removed_in_a_deploy(name, is_added):
     assert [expected] * 2 == [content(node.machine) for node in (log.nodes[1], from_snapshot)]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("name", EDITS)
 def test_a_class_without_effects_reads_its_snapshot_after_a_wrapper_was_added(name):
     field, bodies = EDITS[name]

@@ -60,6 +60,7 @@ def distinct_scans_with_a_flipped_byte(files):
     return scans
 
 
+@pytest.mark.extended
 def test_with_each_byte_of_three_logs_flipped_the_result_is_right_or_names_a_gap():
     repaired_count = gap_count = 0
     for scans in itertools.product(*map(distinct_scans_with_a_flipped_byte, LOGS.values())):

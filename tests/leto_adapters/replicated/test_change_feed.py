@@ -111,6 +111,7 @@ async def test_a_slow_consumer_gets_an_error(options, monkeypatch):
         await waiting
 
 
+@pytest.mark.extended
 async def test_the_changes_in_a_restored_snapshot_are_reported_as_lost(options):
     config = Config(snapshot_after_entries=2, trailing_entries=0)
     async with replicate(Shop(), **options[0], config=config) as a:

@@ -94,6 +94,7 @@ async def test_a_database_continues_in_a_new_epoch_on_all_nodes(options, tmp_pat
         assert await anext(db.changes(after=position)) == await anext(other.changes(after=position))
 
 
+@pytest.mark.extended
 async def test_a_forced_recovery_keeps_a_running_feed_and_rejects_a_stored_position(options):
     first, second = options
     async with replicate(Counter(), **first) as counter:

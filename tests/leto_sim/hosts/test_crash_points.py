@@ -48,6 +48,7 @@ def in_a_storm(save, faults):
     return test
 
 
+@pytest.mark.extended
 def test_a_storm_kills_a_program_between_two_calls_and_the_report_names_the_call():
     with pytest.raises(AssertionError, match="the state is empty") as caught:
         world.test(hosts=1)(in_a_storm(save_in_place, ["kill"]))()
@@ -173,6 +174,7 @@ def test_a_handler_runs_at_each_crash_point(save, expected):
     assert expected == {state for _, state in states}
 
 
+@pytest.mark.extended
 def test_with_long_delays_a_stop_can_arrive_during_a_save():
     def test(w):
         (state := w.hosts[0].directory / "state").write_text("first")

@@ -34,6 +34,7 @@ def test_a_script_finds_the_names_of_lua_51():
     assert set(run(names, is_jit=False)) - {b"table.setn"} == set(run(names))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "text, message",
     [

@@ -49,6 +49,7 @@ JOBS, FILTER = (
 )
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "field, body",
     [

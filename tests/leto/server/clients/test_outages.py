@@ -82,6 +82,7 @@ def is_ready(machine):
     return is_serving(find_conditions(machine.node.status))
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_log_growing", [False, True])
 def test_a_full_follower_holds_and_closes_its_applications(world, is_log_growing):
     leader, full, _ = start(world)

@@ -118,6 +118,7 @@ def test_a_repair_continues_after_its_node_has_lost_its_links(world, cluster):
     assert b"2" == world.client(odd).execute("GET a")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("number", [0, 1, 2])
 def test_a_node_that_differs_is_named_and_holds_what_the_others_do_again(world, cluster, number):
     odd = cluster[number]
@@ -207,6 +208,7 @@ def test_a_node_takes_over_from_another_one_if_the_leader_does_not_answer(world,
     assert len({content_of(machine).digest() for machine in cluster}) == 1
 
 
+@pytest.mark.extended
 @pytest.mark.plain
 def test_a_node_that_gets_no_content_ends_to_be_started_again(world, cluster):
     odd, _ = followers(cluster)

@@ -232,6 +232,7 @@ def test_the_remedy_fits_the_limit(world):
     ] == remedies
 
 
+@pytest.mark.extended
 def test_a_log_that_takes_much_of_the_memory_is_let_go_with_a_snapshot(world):
     machine = world.founded(limits=Limits(derives_memory_max=True))
     fill(world.client(machine), 50)

@@ -154,6 +154,7 @@ def test_a_follower_that_differs_ends_even_if_no_leader_remains(hosts, world):
     assert "than at the leader" in str(changed.error)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("is_leader_wrong", [False, True])
 def test_under_steady_writes_a_learner_ends_only_if_it_is_wrong(hosts, world, is_leader_wrong):
     learner = Host(world, 4, hosts[0].kind).open(1)

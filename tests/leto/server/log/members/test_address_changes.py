@@ -182,6 +182,7 @@ def test_a_leader_records_its_new_host_after_its_predecessor_has_failed_to(world
     assert former.members[moved.name].address.startswith("10.0.1.1:")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("hosts", [(11, 12, 13), (2, 3, 1)])
 def test_members_whose_machines_all_get_other_addresses_find_each_other(world, pods, hosts):
     for machine, number in zip(pods, hosts, strict=True):
