@@ -143,6 +143,31 @@ def test_a_long_computation_ends_before_a_generous_timeout():
     assert not HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
 
 
+@pytest.mark.xfail(
+    reason="a long computation takes too much simulated time if only a function that it calls changes"
+    " the variable of its `while` condition; change the variable in the loop, or use `for`",
+    raises=AssertionError,
+)
+def test_a_computation_that_advances_in_a_call_ends_before_a_generous_timeout():
+    count = 0
+
+    def advance():
+        nonlocal count
+        count += 1
+
+    def compute():
+        while count < 1_800_000:  # about 0.2 s in reality
+            advance()
+
+    def main():
+        thread = threading.Thread(target=compute)
+        thread.start()
+        thread.join(1)
+        return thread.is_alive()
+
+    assert not HostWorld(1, stalls=False).run(lambda w: w.hosts[0].run(main))
+
+
 def test_a_loop_that_works_until_it_is_stopped_skips_most_rounds():
     def main():
         stop, count = threading.Event(), 0

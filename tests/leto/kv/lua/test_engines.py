@@ -239,6 +239,26 @@ def test_a_node_without_luajit_survives_a_library_that_loads_only_there(machine,
 
 
 @needs_jit
+@pytest.mark.plain
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="a node without LuaJIT loads a stored library that needs LuaJIT in Lua 5.1, where its top"
+    " level could reach CVE-2014-5461; let only trusted users load libraries in such a cluster",
+    raises=AssertionError,
+)
+def test_a_node_without_luajit_does_not_run_the_library_of_a_leader_with_it(machine, monkeypatch):
+    load = encode(["FUNCTION", "LOAD", library(FOUR)])
+    (entry,) = run_steps(machine.prepare(1_000, 2**25).rewrite_requests([load]))
+    monkeypatch.setattr(lupa_loader, "has_jit", lambda: False)
+    follower = KeyValueMachine()
+    follower.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1_000)
+
+    follower.apply(entry, 1_000)
+
+    assert "in_lua'" not in str(read(follower, "FUNCTION", "LIST"))  # its name in Lua 5.1
+
+
+@needs_jit
 @pytest.mark.extended
 @pytest.mark.xfail(
     reason="a library that needs LuaJIT and fails to load in Lua 5.1 is accepted, and ends a node of"
