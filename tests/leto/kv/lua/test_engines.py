@@ -222,17 +222,23 @@ def test_a_stored_library_that_luajit_cannot_run_is_still_listed():
     assert REFUSED == write(machine, "FCALL", "in_lua", "0")
 
 
+def replicate_to_node_without_luajit(leader, source, monkeypatch):
+    """Return a follower that has applied the leader's entry for a new library."""
+    load = encode(["FUNCTION", "LOAD", source])
+    (entry,) = run_steps(leader.prepare(1_000, 2**25).rewrite_requests([load]))
+    monkeypatch.setattr(lupa_loader, "has_jit", lambda: False)
+    follower = KeyValueMachine()
+    follower.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1_000)
+    follower.apply(entry, 1_000)
+    return follower
+
+
 @needs_jit
 @pytest.mark.plain
 def test_a_node_without_luajit_survives_a_library_that_loads_only_there(machine, monkeypatch):
     source = f"{library(FOUR)} if name == 'in_lua' then local failure = name + 1 end"
-    load = encode(["FUNCTION", "LOAD", source])
-    (entry,) = run_steps(machine.prepare(1_000, 2**25).rewrite_requests([load]))
-    monkeypatch.setattr(lupa_loader, "has_jit", lambda: False)
-    follower = KeyValueMachine()
-    follower.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1_000)
 
-    follower.apply(entry, 1_000)
+    follower = replicate_to_node_without_luajit(machine, source, monkeypatch)
 
     assert "b'library'" in str(read(follower, "FUNCTION", "LIST"))
     assert isinstance(read(follower, "FCALL_RO", "in_luajit", "0"), ErrorReply)
@@ -247,13 +253,7 @@ def test_a_node_without_luajit_survives_a_library_that_loads_only_there(machine,
     raises=AssertionError,
 )
 def test_a_node_without_luajit_does_not_run_the_library_of_a_leader_with_it(machine, monkeypatch):
-    load = encode(["FUNCTION", "LOAD", library(FOUR)])
-    (entry,) = run_steps(machine.prepare(1_000, 2**25).rewrite_requests([load]))
-    monkeypatch.setattr(lupa_loader, "has_jit", lambda: False)
-    follower = KeyValueMachine()
-    follower.apply(control_command(LEVEL, b"%d" % COMMAND_LEVEL), 1_000)
-
-    follower.apply(entry, 1_000)
+    follower = replicate_to_node_without_luajit(machine, library(FOUR), monkeypatch)
 
     assert "in_lua'" not in str(read(follower, "FUNCTION", "LIST"))  # its name in Lua 5.1
 
