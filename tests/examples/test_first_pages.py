@@ -139,11 +139,21 @@ def save_example(terminals, name):
 
 
 @pytest.mark.smoke
-def test_the_readme_shows_how_a_simulation_finds_a_race(terminals):
-    save_example(terminals, "test_stock.py")
-    shown = dict(blocks(README))["pytest --leto-races test_stock.py"]
+def test_the_readme_shows_the_actions_of_the_core(terminals):
+    save_example(terminals, "core.py")
 
-    printed = terminals.run("! pytest --leto-races test_stock.py")
+    printed = terminals.run("python core.py")
+
+    assert dict(blocks(README))["python core.py"] == printed
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("command", ["pytest test_retry.py", "pytest --leto-races test_stock.py"])
+def test_the_readme_shows_how_a_simulation_finds_a_bug(terminals, command):
+    save_example(terminals, command.split()[-1])
+    shown = dict(blocks(README))[command]
+
+    printed = terminals.run(f"! {command}")
 
     assert [] == [part for part in shown.split("...\n") if part not in printed], printed
 

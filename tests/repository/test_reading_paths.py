@@ -6,9 +6,10 @@ import pytest
 
 from tests.support.pages import DOCS
 
+README_WORDS_MAX = 1_600
 GUARANTEES_WORDS_MAX = 1_200
-PATH_WORDS_MAX = 11_000
-MANUAL_WORDS_MAX = 95_000
+PATH_WORDS_MAX = 12_500
+MANUAL_WORDS_MAX = 97_000
 ADVICE = "move rare cases to a page of limits; see 'The manual' in CONTRIBUTING.md"
 
 PAGES_BY_PATH = {
@@ -22,9 +23,14 @@ def count_words(page):
     return len((DOCS / page).read_text("utf-8").split())
 
 
-def test_the_manual_begins_with_four_reading_paths():
-    assert 4 == len(PAGES_BY_PATH)
+def test_the_manual_begins_with_six_reading_paths():
+    assert 6 == len(PAGES_BY_PATH)
+    assert ["simulate a cluster", "embed the core"] == list(PAGES_BY_PATH)[:2]
     assert all(PAGES_BY_PATH.values())
+
+
+def test_the_readme_is_short():
+    assert count_words("../README.md") <= README_WORDS_MAX, "link to the manual instead"
 
 
 def test_guarantees_is_short():
