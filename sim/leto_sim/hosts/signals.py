@@ -71,6 +71,11 @@ class Signals:
         elif sys.getprofile() is None:
             sys.setprofile(self._run_handlers_in_program)
 
+    def on_return_from_c(self, caller: FrameType) -> None:
+        """Report the return of a method that `sys.setprofile` misses, because it has a wrapper."""
+        if sys.getprofile() == self._run_handlers_in_program:
+            self._run_handlers_in_program(caller, "c_return", None)
+
     def _run_handlers_in_program(self, frame: FrameType, event: str, function: object) -> None:
         """Run the handlers at the program's next call or return. This is for `sys.setprofile`."""
         # Python runs no handler between the end of a block and its clean-up in C.

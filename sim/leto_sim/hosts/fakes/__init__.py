@@ -5,7 +5,8 @@ otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files
 `sqlite` with `sqlite_memory`, `imports`, `logs`, `machine` and `system`. `paths` watches changes to
 directories, `permissions` checks the modes of files, `unhandled` reports the exceptions that Python
 would only print, and `unsupported` rejects what cannot be simulated. `fake` has the wrappers, and
-`patching` puts them in place. `statements` makes each SQL statement a point.
+`patching` puts them in place. `statements` makes each SQL statement a point, and `file_objects`
+does that for the methods of files.
 """
 
 import gc

@@ -99,6 +99,7 @@ def _os_lockf(process: Process, descriptor: int, command: int, length: int) -> N
 
 def control_open_file_lock(process: Process, file: Any, command: int, request: bytes) -> bytes:
     """Implement one of the `OPEN_FILE_COMMANDS`."""
+    process.before_file_use("fcntl")
     unlock_at_exit(process, descriptor_of(file))
     attempt = partial(call_real, fcntl.fcntl, file, fcntl.F_OFD_SETLK, request)
     if command == fcntl.F_OFD_SETLK:

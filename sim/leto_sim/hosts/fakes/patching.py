@@ -179,7 +179,7 @@ def patch_method(cls: type, method_name: str, method: object) -> Generator[None]
         yield
     finally:
         if original_method is None:
-            delattr(cls, method_name)
+            _delete_method(cls, method_name)
         else:
             _set_method(cls, method_name, original_method)
 
@@ -191,6 +191,14 @@ def _set_method(cls: type, name: str, method: object) -> None:
     except TypeError:  # a C type is immutable
         _type_dict(cls)[name] = method
         ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # invalidate the method cache
+
+
+def _delete_method(cls: type, name: str) -> None:
+    try:
+        delattr(cls, name)
+    except TypeError:  # a C type is immutable
+        del _type_dict(cls)[name]
+        ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
 
 
 def bound_methods(classes: Collection[type], names: Collection[str]) -> Iterator[BuiltinMethodType]:
