@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from leto.raft.types import Micros
 from leto_sim.hosts.current import outside
-from leto_sim.hosts.frames import is_internal
+from leto_sim.hosts.frames import is_internal, module_of
 from leto_sim.hosts.network.base import SocketTable
 from leto_sim.hosts.points import Point
 from leto_sim.hosts.threads import PointKind, current_thread
@@ -80,7 +80,8 @@ class Signals:
         """Run the handlers at the program's next call or return. This is for `sys.setprofile`."""
         # Python runs no handler between the end of a block and its clean-up in C.
         is_clean_up = event == "c_call" and getattr(function, "__name__", "") in _CLEAN_UPS
-        if not is_internal(frame) and not is_clean_up and current_thread() is not None:
+        is_running = current_thread() is not None and not self._process.has_ended
+        if is_running and _is_of_program(frame) and not is_clean_up:
             sys.setprofile(None)
             self.run_handlers()
 
@@ -109,3 +110,8 @@ class Signals:
         if timer is self._timer and not self._process.has_ended:
             self.set_timer(timer[1], timer[1])
             self.raise_signal(signal.SIGALRM)
+
+
+def _is_of_program(frame: FrameType) -> bool:
+    # The constructor of a named tuple has a module name of its own, even within the simulator.
+    return not is_internal(frame) and not module_of(frame).startswith("namedtuple_")

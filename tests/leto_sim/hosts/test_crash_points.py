@@ -1,10 +1,13 @@
 """Crashes between two system calls: at random in a storm, and at each call in turn."""
 
+import atexit
 import os
+import selectors
 import signal
 import socket
 import sys
 import time
+import traceback
 from itertools import pairwise
 from pathlib import Path
 from random import Random
@@ -172,6 +175,45 @@ def test_a_handler_runs_at_each_crash_point(save, expected):
     )
 
     assert expected == {state for _, state in states}
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # if the signal interrupts `open`
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.parametrize("is_in_python", [False, True])
+def test_a_signal_during_an_exit_handler_lets_the_program_end(number, is_in_python):
+    def main():
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        log = Path("log").open("w")  # noqa: SIM115
+        atexit.register((lambda: log.close()) if is_in_python else log.close)  # noqa: PLW0108
+        log.write("done")
+
+    def test(w):
+        host = w.hosts[0]
+        points = host.each_crash_point(main, signal=number)
+        return [(host.directory / "log").read_text() for _ in points]
+
+    # A program that did not end would be killed, but only after a minute.
+    assert ["", "done", "done"] == HostWorld(1, time_limit_s=30).run(test)
+
+
+def test_no_handler_runs_within_the_code_that_a_named_tuple_generates():
+    """The simulator creates such tuples, for example between taking a real lock and noting that."""
+
+    def main():
+        callers, file = [], os.open("log", os.O_CREAT | os.O_WRONLY)
+        signal.signal(signal.SIGTERM, lambda *_: callers.extend(traceback.extract_stack()))
+        os.write(file, b".")
+        selectors.SelectorKey(file, file, 0, None)
+        return callers
+
+    def test(w):
+        w.hosts[0].crash_at_call(lambda call, _: call == "write", w.hosts[0].stop)
+        return [caller.filename for caller in w.hosts[0].run(main)]
+
+    files = HostWorld(1).run(test)
+
+    assert __file__ in files
+    assert "<string>" not in files
 
 
 @pytest.mark.extended
