@@ -11,5 +11,6 @@ affecting other tests.
 
 In pytest's process, `plugin` chooses the tests, `summary` reports on them, and `children` starts a
 process for each of the `jobs`. In that process, `containment` sets limits, and `search` makes a
-`repetition` of the test in each `world`. Only `internals` uses what is private in pytest.
+`repetition` of the test in each `world`. `workers` passes on the identity of a worker of xdist.
+Only `internals` uses what is private in pytest.
 """

@@ -1,21 +1,18 @@
 """`pytest --leto-races` in processes of its own, as a maintainer runs it."""
 
-import os
 import re
 import shlex
 import signal
 import socket
-import subprocess
-import sys
 import time
-from pathlib import Path
 from xml.etree import ElementTree as ET
 
 import pytest
 
+from tests.leto_sim.races.running import SUITE, run, start, with_suite
+
 pytestmark = pytest.mark.extended
 
-SUITE = Path(__file__).with_name("suite.py").read_text()
 NAMES = re.findall(r"def (test_\w+)", SUITE)
 RACE = "test_race_with_fixtures"
 FOREIGN_THREAD = (
@@ -23,35 +20,8 @@ FOREIGN_THREAD = (
 )
 
 
-def start(folder, *arguments):
-    """Start pytest. Only the plugins that a test names are loaded."""
-    environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
-    environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONHASHSEED": "0"}
-    command = [sys.executable, "-m", "pytest", "-p", "leto_sim.pytest_plugin", "-W", "error"]
-    return subprocess.Popen(
-        [*command, "--tb=short", f"--basetemp={folder / 'tmp'}", *arguments],
-        cwd=folder,
-        env=environment,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-    )
-
-
-def run(folder, *arguments):
-    with start(folder, *arguments) as process:
-        output, _ = process.communicate()
-    assert (1 if re.search(r"\d+ failed", output) else 0) == process.returncode, output
-    return output
-
-
 def verdicts_in(output):
     return re.findall(r"(?m)::(test_\w+).* (PASSED|FAILED|ERROR|XFAIL|XPASS)\b.*%\]$", output)
-
-
-def with_suite(folder, addition=""):
-    (folder / "test_it.py").write_text(f"{SUITE}\n{addition}")
-    return folder
 
 
 def test_an_unchanged_suite_gets_its_verdicts_and_a_summary(tmp_path):
@@ -92,6 +62,28 @@ def test_the_default_search_shows_the_line_and_a_command_that_repeats_the_failur
     for printed in (found, again):
         assert re.search(r"stalled +before test_it.py:\d+ in add: self.total = old \+ 1", printed)
         assert "assert (2, 1, 'once') == (1, 1, 'once')" in printed
+
+
+def test_a_search_that_can_afford_only_a_few_seeds_says_so(tmp_path):
+    addition = """
+def test_stress_light():
+    twice(int)
+
+def test_stress_medium():
+    twice(lambda: [time.sleep(0.001) for _ in range(1_500)])
+
+def test_stress_heavy():
+    twice(lambda: [time.sleep(0.0001) for _ in range(4_500)])
+    Path("runs").write_text(str(next(RUN_NUMBERS)))
+"""
+
+    printed = run(with_suite(tmp_path, addition), "--leto-races", "-kstress")
+
+    seeds = re.findall(
+        r"stress_(\w+)\n.* only (\d) seeds?; ask for more with --leto-seeds", printed
+    )
+    assert [("medium", "3"), ("heavy", "1")] == seeds
+    assert "3" == (tmp_path / "runs").read_text()  # two calm runs and the seed, but no census
 
 
 def test_without_the_option_nothing_is_searched_or_loaded(tmp_path):
