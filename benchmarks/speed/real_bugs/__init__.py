@@ -1,7 +1,7 @@
 """Bugs that users of real packages have reported, and that their maintainers have fixed.
 
 `releases.toml` lists them. Each module tests one, and imports its package, so it runs only in
-`benchmarks.speed.search`. A model wrote these tests from the reports. A module has some of these:
+`benchmarks.speed.search`. A language model wrote these tests. A module has some of these:
 
 - `Program`, a class whose `workers` run in threads before `check` is called, as in a pair;
 - `main`, a whole program, which may be async;
