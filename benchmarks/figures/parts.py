@@ -9,7 +9,7 @@ from typing import Any, Final
 import attrs
 
 from benchmarks.figures.installation import FRONTRUN, POSTGRES
-from benchmarks.speed.search import REAL_BUGS
+from benchmarks.speed.search import BUDGET_S, REAL_BUGS
 
 COMPILED, PLAIN = "Leto", "Leto, not compiled"
 # The benchmarks' labels of the cases that are published, and the labels of their rows.
@@ -29,7 +29,6 @@ DATABASE_CASES: Final = {
     "24 transactions, different pages": "24 writers, transactions on different pages",
     "24 transactions, one row": "24 writers, transactions on one row",
 }
-PEER_LIMIT_S: Final = 5  # of processor time, in which another tool must find a bug
 _BUGS_IN_TRIAL: Final = 3
 
 
@@ -61,7 +60,7 @@ def list_parts(compiled: Path, plain: Path, *, is_trial: bool) -> list[Part]:
     bugs = [*REAL_BUGS][:_BUGS_IN_TRIAL] if is_trial else REAL_BUGS
     search = [
         f"--frontrun={FRONTRUN}",
-        f"--seconds={1 if is_trial else PEER_LIMIT_S}",
+        f"--seconds={1 if is_trial else BUDGET_S}",
         "--pairs",
         *bugs,
     ]

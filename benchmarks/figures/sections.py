@@ -1,16 +1,16 @@
 """The tables and charts, made from the results that the benchmarks print as JSON."""
 
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from statistics import median
 from typing import Any, Final
 
 import attrs
 
-from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PEER_LIMIT_S, PLAIN
+from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PLAIN
 from benchmarks.speed.database_peers import FILE, POSTGRES
 from benchmarks.speed.restart import JOIN, RESTART
-from benchmarks.speed.search import LETO_LIMIT_S, OWN_TOOLS, REAL_BUGS, TOOLS, Search
+from benchmarks.speed.search import OWN_TOOLS, PEERS, REAL_BUGS, Comparison, Search
 from benchmarks.speed.throughput import ETCD, LETO
 from benchmarks.support.picture import Bar, picture
 from benchmarks.support.report import REDIS, markdown_table, seconds, with_range
@@ -30,13 +30,13 @@ _PROGRAMS: Final = {
     "replicate": "a replicated object",
     "project": "a project of 100 modules",
 }
-_TOOL_HEADINGS: Final = {
+_TOOL_NAMES: Final = {
     "Leto": "`@world.test`",
-    "check_class": "`check_class`",
-    "stress": "stress loop",
+    "frontrun": "frontrun's default strategy",
+    "frontrun-random": "frontrun's random strategy",
+    "stress": "a stress loop",
 }
-_VERDICTS: Final = {"passes": "missed", "limit": "missed", "gives up": "missed", "notice": "notice"}
-_PEER_TOOL: Final = "frontrun"
+_COMPLETE_VERDICTS: Final = {"fails", "passes", "notice", "limit"}
 _PROSE_COLUMNS: Final = 100
 
 
@@ -49,6 +49,11 @@ class Header:
     date: str
     machine: str
     peers: Mapping[str, str]  # their versions
+
+    @property
+    def release(self) -> str:
+        """The release that the figures are for. They are measured before it gets its number."""
+        return self.version.partition(".dev")[0]
 
 
 def format_sections(header: Header, results: Mapping[str, Result]) -> dict[str, str]:
@@ -117,7 +122,7 @@ def _chart(file_name: str, description: str) -> list[str]:
 def _header(header: Header, throughput: Result) -> list[str]:
     peers = ", ".join(f"{name} {version}" for name, version in header.peers.items())
     return _paragraph(
-        f"Measured on {header.date}: the compiled wheel of Leto {header.version}, commit"
+        f"Measured on {header.date}: the compiled wheel of Leto {header.release}, commit"
         f" `{header.commit}`. Machine: {header.machine}; an `fdatasync` takes"
         f" {throughput['fdatasync_ms']:.2f} ms. Peers: {peers}."
     )
@@ -252,66 +257,46 @@ def _objects(calls: Result) -> list[str]:
     return markdown_table(("", LETO, "Leto / PySyncObj"), [row])
 
 
-@attrs.frozen
-class _Searches:
-    """The searches for the real bugs. A tool has no search for a bug whose test it cannot run."""
-
-    searches: Sequence[Search]
-
-    @classmethod
-    def from_result(cls, result: Result) -> "_Searches":
-        return cls([Search(**one) for one in result["searches"]])
-
-    @property
-    def bugs(self) -> Sequence[str]:
-        return list(dict.fromkeys(one.pair for one in self.searches))
-
-    def times_s(self, tools: Sequence[str]) -> dict[str, float]:
-        """Return the shortest time in which one of the tools found each bug.
-
-        A failure is no find if the tool also blames the correct release.
-        """
-        times_s: dict[str, float] = {}
-        for one in self.searches:
-            if one.tool in tools and one.faulty == "fails" and not one.is_false_alarm:
-                times_s[one.pair] = min(one.processor_s, times_s.get(one.pair, one.processor_s))
-        return times_s
-
-    def count_runs(self, tool: str) -> int:
-        return sum(one.tool == tool for one in self.searches)
-
-    def format_own_finds(self) -> str:
-        return f"{len(self.times_s(OWN_TOOLS))} of {len(self.bugs)}"
-
-    def ratios_to_peer(self) -> list[float]:
-        """Return the ratio of Leto's time to frontrun's, for each bug that both find."""
-        ours, theirs = self.times_s(OWN_TOOLS), self.times_s([_PEER_TOOL])
-        return [ours[bug] / theirs[bug] for bug in ours if bug in theirs]
+def _comparison(result: Result) -> Comparison:
+    searches = tuple(Search(**one) for one in result["searches"])
+    return Comparison(searches, result["load"], result["budget_s"])
 
 
-def _format_search(search: Search) -> str:
-    if search.is_false_alarm:
-        return "false alarm"
-    if search.faulty == "fails":
-        return seconds(search.processor_s)
-    return _VERDICTS.get(search.faulty, "error")
+def _share(found: Collection[str], bugs: Collection[str]) -> str:
+    return f"{sum(bug in found for bug in bugs)} of {len(bugs)}"
 
 
 def _search(result: Result) -> list[str]:
-    searches = _Searches.from_result(result)
-    tools = [tool for tool in TOOLS if searches.count_runs(tool)]
-    cells = {(one.pair, one.tool): _format_search(one) for one in searches.searches}
-    rows = [
-        [f"[{bug}]({REAL_BUGS[bug]['report']})", *(cells.get((bug, tool), "") for tool in tools)]
-        for bug in searches.bugs
+    comparison = _comparison(result)
+    found = f"Found in {comparison.budget_s:g} s"
+    headings = "", found, "Time / Leto's", "Ended early", "False alarms"
+    rows = [_tool_row(comparison, tool) for tool in comparison.compared_tools]
+    return [*markdown_table(headings, rows), "", *_paragraph(_describe_default_budget(comparison))]
+
+
+def _tool_row(comparison: Comparison, tool: str) -> list[str]:
+    bugs, ratios = comparison.common_programs, comparison.ratios_to_leto(tool)
+    verdicts = [one.faulty for one in comparison.searches if one.tool == tool and one.pair in bugs]
+    return [
+        _TOOL_NAMES[tool],
+        _share(comparison.times_s(tool), bugs),
+        with_range(ratios) if ratios and tool in PEERS else "",
+        str(sum(verdict not in _COMPLETE_VERDICTS for verdict in verdicts)),
+        str(comparison.count_false_alarms(tool)),
     ]
-    finds = [f"{len(searches.times_s([tool]))} of {searches.count_runs(tool)}" for tool in tools]
-    headings = "Bug", *(_TOOL_HEADINGS.get(tool, tool) for tool in tools)
-    total = (
-        f"Together, Leto's searches find **{searches.format_own_finds()}** bugs. The other tools get"
-        f" {PEER_LIMIT_S} s of processor time for each, and Leto's up to {LETO_LIMIT_S} s."
+
+
+def _describe_default_budget(comparison: Comparison) -> str:
+    bugs, found = sorted(comparison.programs_of()), comparison.found_by(*OWN_TOOLS)
+    held_out = [bug for bug in bugs if REAL_BUGS[bug].get("is_held_out")]
+    missed = [f"[{bug}]({REAL_BUGS[bug]['report']})" for bug in bugs if bug not in found]
+    longest_s = max(one.processor_s for one in comparison.searches if one.tool in OWN_TOOLS)
+    return (
+        f"With their default budgets, which take up to {longest_s:.0f} s here, `@world.test` and"
+        f" `check_class` together find **{_share(found, bugs)}** bugs, including"
+        f" {_share(found, held_out)} that are held out. False alarms:"
+        f" {comparison.count_false_alarms(*OWN_TOOLS)}. Missed: {', '.join(missed) or 'none'}."
     )
-    return [*markdown_table(headings, [*rows, ["**Found**", *finds]]), "", *_paragraph(total)]
 
 
 def _speed(hosts: Result, program: str) -> str:
@@ -325,34 +310,25 @@ def _simulation(hosts: Result) -> list[str]:
 
 def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
     """Return the README's table."""
-    rows = [*_simulator_rows(results), *_library_rows(results), *_server_rows(results)]
-    introduction = f"Leto {header.version}, compiled, with all nodes and clients on one machine:"
+    rows = [*_server_rows(results), *_library_rows(results), _simulator_row(results["search"])]
+    introduction = f"Leto {header.release} (`{header.commit}`), compiled, with all nodes and clients on one machine:"
     lines = [f"| {' | '.join(row)} |" for row in rows]
     return [introduction, "", "| What | Leto | Compared with |", "|---|---|---|", *lines]
 
 
-def _simulator_rows(results: Mapping[str, Result]) -> list[_Row]:
-    searches = _Searches.from_result(results["search"])
-    times_s, ratios = [*searches.times_s(OWN_TOOLS).values()], searches.ratios_to_peer()
-    peer_finds, peer_runs = len(searches.times_s([_PEER_TOOL])), searches.count_runs(_PEER_TOOL)
-    return [
-        (
-            (
-                "**Simulator**: known bugs in real packages that `@world.test` or `check_class`"
-                " finds with its default settings. A model wrote their tests, and the search was"
-                " developed with some of them."
-            ),
-            searches.format_own_finds(),
-            f"frontrun finds {peer_finds} of the {peer_runs} that it can run, given {PEER_LIMIT_S} s each",
-        ),
-        (
-            "Median processor time to find one, with the faster of the two",
-            seconds(median(times_s)) if times_s else "",
-            f"{with_range(ratios)} times frontrun's, for the {len(ratios)} that both find"
-            if ratios
-            else "",
-        ),
-    ]
+def _simulator_row(result: Result) -> _Row:
+    comparison = _comparison(result)
+    bugs = comparison.common_programs
+    best = max(PEERS, key=lambda peer: len(comparison.times_s(peer)))
+    compared = f"{_share(comparison.times_s(best), bugs)} by the best peer, {_TOOL_NAMES[best]}"
+    if ratios := comparison.ratios_to_leto(best):
+        sooner = sum(ratio < 1 for ratio in ratios)
+        compared += f", which is faster on {sooner} of the {len(ratios)} that both find"
+    what = (
+        f"**Simulator**: known bugs found in real packages, in {comparison.budget_s:g} s each. A"
+        " language model wrote their tests, and the search was developed with some of them."
+    )
+    return what, _share(comparison.times_s("Leto"), bugs), compared
 
 
 def _rate_row(what: str, rates: Rounds, peer: str, description: str) -> _Row:
@@ -369,12 +345,6 @@ def _library_rows(results: Mapping[str, Result]) -> list[_Row]:
             database["24 transactions, different pages"],
             POSTGRES,
             "PostgreSQL with a synchronous standby",
-        ),
-        _rate_row(
-            "Cold scans of 200,000 rows per second",
-            database["cold scan"],
-            FILE,
-            "a local SQLite file",
         ),
         ("**Object**: processor time of a call", call_time, f"{call_ratio} times PySyncObj's"),
     ]

@@ -103,8 +103,7 @@ class Program:
 
     def processor_s(self) -> float:
         """Return the processor time that all of its threads have used so far."""
-        # The id that `clock_getcpuclockid` gives on Linux. /proc counts only in steps of 10 ms.
-        return time.clock_gettime(~self.pid << 3 | 2)
+        return processor_time_s(self.pid)
 
     def user_s(self) -> float:
         """Return the part of `processor_s` that was spent outside the kernel.
@@ -113,6 +112,12 @@ class Program:
         """
         after_name = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2]
         return int(after_name.split()[_USER_TICKS_FIELD]) / os.sysconf("SC_CLK_TCK")
+
+
+def processor_time_s(pid: int) -> float:
+    """Return what `time.process_time` would in another process."""
+    # The id that `clock_getcpuclockid` gives on Linux. /proc counts only in steps of 10 ms.
+    return time.clock_gettime(~pid << 3 | 2)
 
 
 def free_ports(count: int) -> list[int]:

@@ -4,6 +4,7 @@ import json
 from collections import Counter
 from xml.etree import ElementTree as ET
 
+import attrs
 import pytest
 
 from benchmarks.faults import clients
@@ -116,26 +117,37 @@ def test_a_ratio_compares_each_round_with_the_same_round_of_the_peer(results):
     assert "| 200 | 0.25 (0.10 to 0.50) times one redis-server" in sections["summary"]
 
 
-def test_the_search_counts_every_bug_once_and_no_false_alarm_as_a_find(results):
-    complete = [bug for bug in BUGS if not search.REAL_BUGS[bug].get("is_fix_incomplete")]
-    found_twice, found_by_check_class, missed, blamed = complete[:4]
+def test_the_tools_are_compared_with_one_budget_on_the_bugs_that_all_can_run(results):
     searches = [
-        search.Search("Leto", found_twice, "fails", "passes", 2, 1),
-        search.Search("check_class", found_twice, "fails", "passes", 3, 1),
-        search.Search("frontrun", found_twice, "fails", "passes", 0.5, 1),
-        search.Search("check_class", found_by_check_class, "fails", "passes", 1, 1),
-        search.Search("Leto", missed, "passes", "passes", 1, 1),
-        search.Search("frontrun", missed, "fails", "passes", 1, 1),
-        search.Search("Leto", blamed, "fails", "fails", 1, 1),
+        search.Search("Leto", "rx_zip", "fails", "passes", 2, 1),
+        search.Search("check_class", "rx_zip", "fails", "passes", 0.1, 1),
+        search.Search("frontrun", "rx_zip", "fails", "fails", 1, 1),
+        search.Search("stress", "rx_zip", "fails", "limit", 0.5, 1),
+        search.Search("Leto", "rich_progress", "fails", "passes", 5.1, 1),
+        search.Search("frontrun", "rich_progress", "gives up", "passes", 1, 1),
+        search.Search("stress", "rich_progress", "fails", "limit", 4, 1),
+        search.Search("Leto", "waitress_close", "fails", "passes", 1, 1),
+        search.Search("check_class", "loguru_enable", "fails", "fails", 1, 1),
     ]
-    results["search"] = as_json(search.Comparison(tuple(searches), 0))
+    results["search"] = as_json(search.Comparison(tuple(searches), 0, budget_s=5))
 
     sections = format_sections(HEADER, results)
 
-    assert "| 2 of 4 | frontrun finds 2 of the 2 " in sections["summary"]
-    assert "| 4.00 times frontrun's, for the 1 that both find" in sections["summary"]
-    assert "| false alarm |" in sections["search"]
-    assert "| **Found** | 1 of 3 | 2 of 2 | 2 of 2 |" in sections["search"]
+    text = sections["search"].replace("\n", " ")
+    assert "| `@world.test` | 1 of 2 |  | 0 | 0 |" in text
+    assert "| frontrun's default strategy | 0 of 2 |  | 1 | 1 |" in text
+    assert "| a stress loop | 2 of 2 | 0.25 | 0 | 0 |" in text
+    assert "**3 of 4** bugs, including 1 of 2 that are held out" in text
+    assert "False alarms: 1. Missed: [loguru_enable]" in text
+    assert "| 1 of 2 | 2 of 2 by the best peer, a stress loop," in sections["summary"]
+    assert "faster on 1 of the 1 that both find" in sections["summary"]
+
+
+def test_the_figures_name_the_coming_release_and_the_measured_commit(results):
+    sections = format_sections(attrs.evolve(HEADER, version="1.2.0.dev0"), results)
+
+    assert "Leto 1.2.0, commit `0123abcd`" in sections["header"]
+    assert "Leto 1.2.0 (`0123abcd`)" in sections["summary"]
 
 
 def test_the_pages_get_every_section_and_show_every_chart(results, tmp_path):
