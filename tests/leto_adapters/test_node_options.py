@@ -1,7 +1,9 @@
 """Each option reaches the node through each interface, and messages spell it as that one does."""
 
+import copy
 import inspect
 import os
+import pickle
 import re
 from functools import partial
 from operator import attrgetter
@@ -26,6 +28,7 @@ from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.node_options import DEFAULTS, VALUE_TYPES, NodeKeywords, ValueType
 from leto_adapters.replicated import lifecycle, replicate, replicate_blocking
 from leto_adapters.startup.options import FLAGS
+from tests.support.certificates import files_in
 
 ADDRESS = "127.0.0.1:7001"
 # For each option: a value, its text, where the node's plan has it, and what it has there.
@@ -189,6 +192,61 @@ def test_the_command_names_its_flags_and_leaves_values_alone(flags, message, cap
 def test_an_error_of_certificates_names_the_argument():
     with pytest.raises(TlsUnusable, match=r"^certificate=absent: No such file"):
         Tls(TlsFiles(certificate="absent", key="k", authority="a"))
+
+
+def through_only_a_url(**options):
+    sqlalchemy.create_engine(f"sqlite+leto:///d?{urlencode(options)}").connect()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("start", [INTERFACES["replicate"], through_django, through_only_a_url])
+def test_tls_may_name_the_folder_of_the_certificates(start):
+    certs.create_certificates(Path("c"), [])
+
+    with pytest.raises(Planned) as planned:
+        start(address=ADDRESS, tls="c")
+
+    assert files_in(Path("c").absolute()) == planned.value.args[0].services.tls.files
+
+
+@pytest.mark.parametrize("interface", ["replicate", "connect"])
+@pytest.mark.parametrize(
+    "tls, cause",
+    [
+        ("", "it must be"),
+        (False, "it must be"),
+        ("c\0", "it must be"),
+        ("absent", "absent/node.crt: No such file"),
+        ("c/node.crt", "Not a directory"),
+        (Path("c"), "c/node.key is not the key of"),
+    ],
+)
+def test_a_wrong_folder_of_certificates_starts_no_node(interface, tls, cause):
+    certs.create_certificates(Path("c"), [])
+    Path("c/client.key").replace("c/node.key")
+
+    with pytest.raises(InvalidSettings, match=f"^tls=.*{cause}"):
+        INTERFACES[interface](address=ADDRESS, tls=tls)
+
+
+def test_a_folder_and_its_loaded_certificates_are_the_same_settings():
+    certs.create_certificates(Path("c"), [])
+
+    folder, loaded = (NodeSettings.of("d", tls=tls) for tls in ("c", Tls(files_in(Path("c")))))
+
+    assert loaded.user_key() == folder.user_key()
+
+
+def test_certificates_in_use_are_copied_and_pickled_without_their_key():
+    certs.create_certificates(Path("c"), [])
+    tls = Tls(files_in(Path("c"), is_optional=True))
+    tls.on_reload.append(lambda: pytest.fail("a copy has notified the original's node"))
+
+    pickled = pickle.dumps(tls)
+
+    assert not any(line in pickled for line in Path("c/node.key").read_bytes().splitlines())
+    for other in (copy.copy(tls), copy.deepcopy(tls), pickle.loads(pickled)):
+        assert (tls.files, tls.expires_at_ms) == (other.files, other.expires_at_ms)
 
 
 def test_the_command_reads_a_pipe_once_and_lets_a_missing_file_appear_later():

@@ -16,6 +16,7 @@ from typing import Final
 from leto.wal.frames import segment_number
 from leto_adapters.database.node.owners import Owner
 from leto_adapters.database.node.settings import NodeSettings
+from leto_adapters.network.certificates import Tls
 from leto_adapters.runtime.disk import SWITCH_INTERVAL_S
 from leto_adapters.runtime.resources import raise_file_limit
 
@@ -46,7 +47,7 @@ def prepare_process(settings: NodeSettings, owner: Owner | None) -> None:
     if not os.access(settings.directory, os.R_OK | os.W_OK | os.X_OK):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(settings.directory))
     settings.validate()
-    if settings.tls is not None:
+    if isinstance(settings.tls, Tls):
         settings.tls.reload()
     if initial is not None:
         initial.open("rb").close()
