@@ -10,8 +10,8 @@ def is_database(info: NodeInfo) -> bool:
     return "write_lock" in info.fields
 
 
-def list_absent_visitors(info: NodeInfo) -> list[ListedMember]:
-    """Return the members that have given up their vote, and have no link to the node.
+def list_visitors(info: NodeInfo) -> list[ListedMember]:
+    """Return the members that have given up their vote, and need not run.
 
     A member that the node lists in its `peers` is a permanent host, whatever its priority.
     """
@@ -21,8 +21,12 @@ def list_absent_visitors(info: NodeInfo) -> list[ListedMember]:
         for member in (info.members if is_database(info) else ())
         if (member.role, member.priority) == (MemberRole.LEARNER.value, VISITOR_PRIORITY)
         and member.peer_address not in peers
-        and member.link != "up"
     ]
+
+
+def list_absent_visitors(info: NodeInfo) -> list[ListedMember]:
+    """Return those of them that have no link to the node."""
+    return [member for member in list_visitors(info) if member.link != "up"]
 
 
 def list_expected_members(info: NodeInfo) -> list[ListedMember]:

@@ -83,12 +83,15 @@ class Joiner:
         emit_event: Callable[[Event], None],
         *,
         is_replacement: bool,
+        is_job: bool,
     ) -> None:
         """Set up the retry and logging state, and start probing the first target.
 
         `is_replacement` means that a leader has already admitted this node in place of a damaged
-        one. It then keeps its cluster id, and never takes part in a bootstrap.
+        one. It then keeps its cluster id, and never takes part in a bootstrap. Nor does a job of
+        the replicated database (`is_job`).
         """
+        self._is_job = is_job
         self._is_replacement = is_replacement
         self._host = host
         self._turn = host.turn
@@ -177,6 +180,10 @@ class Joiner:
                     f"{join} names only this node itself, {self._host.settings.join}: omit {join} to"
                     " bootstrap a new cluster, or give the address of a node in an existing cluster"
                 )
+                return
+            if self._is_job and bootstrap.targets_self:  # by an address that DNS has not revealed
+                join = self._host.settings.wording.option("join")
+                self._exit(f"the role job is not for a host, and {join} lists this node")
                 return
             conflict = self._check_data_conflict()
             if bootstrap.may_bootstrap:
