@@ -5,6 +5,7 @@
 --   2. A script cannot observe a memory address.
 --   3. A script iterates over table keys in ascending order. LuaJIT's own order differs between
 --      processes.
+--   4. Recursion cannot overflow the C stack.
 
 local error, next, rawget, select, type = error, next, rawget, select, type
 local format, gmatch, sort = string.format, string.gmatch, table.sort
@@ -19,6 +20,27 @@ function debug.sethook(...)
   local hook, mask, steps = select(-3, ...)
   sethook(function() if running() then hook() end end, mask, steps)
 end
+
+-- Unlike Lua 5.1, LuaJIT does not limit nested calls from C to Lua. Each such call is inside one of
+-- these two functions, because `guards.lua` runs `gsub` and `sort` in an `xpcall`.
+local C_CALLS_MAX = 200  -- as in Lua 5.1
+local pcall, c_calls = pcall, 0
+
+local function end_c_call(ok, ...)
+  c_calls = c_calls - 1
+  if not ok then error(..., 0) end
+  return ...
+end
+
+local function limit_nesting(original)
+  return function(...)
+    if c_calls >= C_CALLS_MAX then return false, 'C stack overflow' end
+    c_calls = c_calls + 1
+    return end_c_call(pcall(original, ...))
+  end
+end
+
+xpcall, coroutine.resume = limit_nesting(xpcall), limit_nesting(coroutine.resume)
 
 function string.format(template, ...)
   local values, index = {...}, 0

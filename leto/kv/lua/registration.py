@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 import attrs
 
-from leto.kv.lua.libraries import LibraryError, LuaTable, Value
+from leto.kv.lua.libraries import LibraryError, Value
 
 SCRIPT_FLAGS: Final = (
     *(b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys"),
@@ -34,11 +34,13 @@ class FunctionInfo:
 
 
 class _Lua(Protocol):
-    """The part of the interpreter that is needed to check the types of arguments."""
+    """The part of the interpreter that is needed to read the arguments."""
 
     def is_table(self, value: Value) -> bool: ...
 
     def type_of(self, value: Value) -> str | None: ...
+
+    def items(self, table: Value) -> list[tuple[Value, Value]]: ...
 
 
 def check_name(name: bytes) -> str | None:
@@ -92,7 +94,7 @@ class Registration:
                 "calling redis.register_function with a single argument is only applicable to Lua"
                 " table (representing named arguments)."
             )
-        fields = _table_fields(table)
+        fields = _table_fields(self._lua.items(table))
         name = description = callback = None
         flags: tuple[bytes, ...] = ()
         # Sort the fields, so that every node reports the same error.
@@ -126,7 +128,7 @@ class Registration:
                 "flags argument to redis.register_function must be a table representing function"
                 " flags"
             )
-        members = dict(value.items())  # type: ignore[union-attr]  # `is_table` was checked above
+        members = dict(self._lua.items(value))
         declared: list[bytes] = []
         while (flag := members.get(len(declared) + 1)) is not None:
             if not isinstance(flag, bytes) or flag.lower() not in SCRIPT_FLAGS:
@@ -135,11 +137,10 @@ class Registration:
         return tuple([flag for flag in SCRIPT_FLAGS if flag in declared])
 
 
-def _table_fields(table: Value) -> Mapping[bytes, Value]:
-    """Return a table of named arguments as a dictionary with lower-case keys."""
+def _table_fields(pairs: list[tuple[Value, Value]]) -> Mapping[bytes, Value]:
+    """Return the pairs of a table of named arguments as a dictionary with lower-case keys."""
     fields: dict[bytes, Value] = {}
-    lua_table: LuaTable = table  # type: ignore[assignment]  # the caller has checked `is_table`
-    for key, value in lua_table.items():
+    for key, value in pairs:
         if not isinstance(key, bytes):
             raise _registration_error(
                 "named argument key given to redis.register_function is not a string"

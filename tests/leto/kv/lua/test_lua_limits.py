@@ -1,0 +1,283 @@
+"""A script at one of Lua's own limits gets its reply or an error, and the next script runs.
+
+Without the sandbox's guards, many of these tests would crash or hang the process.
+"""
+
+import re
+from random import Random
+
+import pytest
+
+from leto.kv.lua import interpreter, lupa_loader
+from leto.resp import ErrorReply
+from tests.leto.kv.lua.test_engines import FOUR, needs_jit
+from tests.leto.kv.lua.test_sandbox import MIB, new_machine, write
+
+IN_LUAJIT = f"do local unused = {FOUR} end "
+in_both_engines = pytest.mark.parametrize(
+    "prefix",
+    [pytest.param("", id="Lua 5.1"), pytest.param(IN_LUAJIT, id="LuaJIT", marks=needs_jit)],
+)
+
+
+def run(machine, script, *arguments):
+    return write(machine, b"EVAL", script.encode(), b"0", *arguments)
+
+
+def load(machine, code):
+    return write(machine, b"FUNCTION", b"LOAD", b"REPLACE", f"#!lua name=library\n{code}".encode())
+
+
+def run_as_function(machine, script):
+    reply = load(machine, f"local function f() {script} end redis.register_function('f', f)")
+    return reply if isinstance(reply, ErrorReply) else write(machine, b"FCALL", b"f", b"0")
+
+
+def run_with_loadstring(machine, script):
+    return run(machine, "return assert(loadstring(ARGV[1]))()", script.encode())
+
+
+def run_in_coroutine(machine, script):
+    return run(machine, f"return coroutine.wrap(function() {script} end)()")
+
+
+def names(count):
+    return ", ".join(f"v{number}" for number in range(1, count + 1))
+
+
+def numbers(count):
+    return ", ".join(map(str, range(1, count + 1)))
+
+
+# Each limit's approximate size, and a script of the size `n` that returns `n`.
+LIMITS = {
+    "nested functions": (198, lambda n: f"{'local function f() ' * n}{'end ' * n} return {n}"),
+    "nested closures": (65, lambda n: f"return {'(function() return ' * n}{n}{' end)()' * n}"),
+    "nested blocks": (197, lambda n: f"{'do ' * n}return {n}{' end' * n}"),
+    "nested tables": (196, lambda n: f"return ({'{' * n}{n}{'}' * n}){'[1]' * n}"),
+    "nested operators": (196, lambda n: f"return #({' .. '.join('1' * n)})"),
+    "locals": (200, lambda n: f"local {names(n)} = {numbers(n)} return v{n}"),
+    "upvalues": (
+        60,
+        lambda n: (
+            f"local {names(n)} = {numbers(n)} return (function() return #{{{names(n)}}} end)()"
+        ),
+    ),
+    "parameters": (200, lambda n: f"return (function({names(n)}) return v{n} end)({numbers(n)})"),
+    "parameters and arg": (199, lambda n: f"return (function({names(n)}, ...) return {n} end)()"),
+    "arguments": (247, lambda n: f"return math.max({numbers(n)})"),
+    "unpacked arguments": (7_998, lambda n: f"return select('#', unpack({{}}, 1, {n}))"),
+    "results of a library": (7_999, lambda n: rf"return #{{cmsgpack.unpack(('\1'):rep({n}))}}"),
+}
+LIMIT_ERROR = re.compile(r"too (many|deep|complex)|more than \d+|overflow|needs LuaJIT")
+RUNNERS = [run, run_as_function, run_with_loadstring, run_in_coroutine]
+
+
+def returns_its_size(machine, rng, script, size):
+    """Run a script in a random way. Return whether it succeeds; if not, a limit must be why."""
+    reply = rng.choice(RUNNERS)(machine, rng.choice(["", "", IN_LUAJIT]) + script)
+
+    assert size == reply or LIMIT_ERROR.search(reply.message), (size, reply)
+    assert 1 == run(machine, "return 1")
+    return size == reply
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("name", LIMITS)
+def test_scripts_around_a_limit_get_their_reply_or_its_error(name):
+    machine, rng, (limit, script_of) = new_machine(), Random(name), LIMITS[name]
+    sizes = rng.choices(range(limit - 4, limit + 5), k=50)
+
+    successes = {returns_its_size(machine, rng, script_of(size), size) for size in sizes}
+
+    assert {True, False} == successes
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "limit", [256, 511 * 50, 2**18], ids=["in an operand", "in a constructor", "in a function"]
+)
+def test_scripts_around_a_limit_of_constants_get_their_reply_or_its_error(limit):
+    machine, rng = new_machine(), Random(limit)
+
+    successes = [
+        returns_its_size(machine, rng, f"return #{{{numbers(size)}}} + 0", size)
+        for size in range(limit - 4, limit + 2)
+    ]
+
+    assert any(successes)
+
+
+@pytest.mark.parametrize("runner", [run, load])
+def test_code_that_compiles_but_does_not_load_gets_an_error(runner):
+    assert "code too deep" in runner(new_machine(), "function f() " * 199 + "end " * 199).message
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("runner", RUNNERS)
+@pytest.mark.parametrize("width", [80, 240])
+def test_a_collection_during_the_step_hook_leaves_room_for_a_wide_call(monkeypatch, runner, width):
+    collectors, machine = [], new_machine()
+
+    def new_runtime(*arguments):
+        lua = lupa_loader.new_lua_runtime(*arguments)
+        collectors.append(lua.globals().collectgarbage)
+        return lua
+
+    monkeypatch.setattr(interpreter, "new_lua_runtime", new_runtime)
+    run(machine, "return 1")
+    (collectgarbage,) = collectors
+    for option in (b"setpause", b"setstepmul", b"collect"):  # a full cycle at every opportunity
+        collectgarbage(option, 0)
+    script = f"""
+        local sum, abs = 0, math.abs
+        for i = 1, 40 do sum = sum + math.max({"abs(" * 9}i{")" * 9}, {numbers(width)}) end
+        return sum"""
+
+    assert 40 * width == runner(machine, script)
+
+
+@in_both_engines
+@pytest.mark.parametrize(
+    "call",
+    [
+        "coroutine.wrap(f)()",
+        "assert(coroutine.resume(coroutine.create(f)))",
+        "string.gsub('a', 'a', f)",
+        "string.gsub('a', 'a', setmetatable({}, {__index = f}))",
+        "table.sort({1, 2}, f)",
+    ],
+)
+def test_endless_recursion_through_a_built_in_gets_an_error(prefix, call):
+    reply = run(new_machine(), f"{prefix} local function f() {call} end f()")
+
+    assert "C stack overflow" in reply.message
+
+
+@in_both_engines
+def test_calls_that_have_ended_do_not_count_as_nested(prefix):
+    script = """
+        local echo, sum = coroutine.wrap(function(n) while true do n = coroutine.yield(n) end end), 0
+        for _ = 1, 500 do
+          pcall(coroutine.resume, 'no coroutine')
+          pcall(string.gsub, 'a', 'a', error)
+          sum = sum + echo(1) + string.gsub('a', 'a', {a = 1})
+        end
+        return sum"""
+
+    assert 1_000 == run(new_machine(), prefix + script)
+
+
+# Calls `cmsgpack.unpack` below `depth` frames. Its results need the room of 45 further frames.
+DEEP_UNPACK = rf"""
+    local packed = ('\1'):rep(7000)
+    local function descend(depth)
+      local {names(150)}
+      if depth > 0 then descend(depth - 1) else cmsgpack.unpack(packed) end
+    end
+    """
+
+
+@pytest.mark.extended
+def test_results_that_make_the_stack_outgrow_the_memory_get_an_error():
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+
+    replies = [run(machine, f"{DEEP_UNPACK} descend({depth})") for depth in range(3_000, 7_000, 40)]
+
+    assert replies[0] is None
+    assert "too much memory" in replies[-1].message
+
+
+@needs_jit
+def test_a_script_cannot_reach_the_metatable_of_a_python_exception():
+    script = f"""{IN_LUAJIT} {DEEP_UNPACK}
+        for depth = 440, 300, -20 do
+          local _, failure = pcall(descend, depth)
+          if type(failure) == 'userdata' then return type(getmetatable(failure)) end
+        end"""
+
+    assert b"nil" == run(new_machine(), script)
+
+
+@pytest.mark.parametrize(
+    "runner, code",
+    [
+        (run, "local s = {set = {[text] = 1}} for i = 1, 30 do t[i] = s end return t"),
+        (load, "for i = 1, 30 do t['field' .. i] = text end redis.register_function(t)"),
+        (load, "for i = 1, 30 do t[i] = text end redis.register_function{flags = t}"),
+        (load, f"redis.register_function({', '.join(['text'] * 120)})"),
+    ],
+    ids=["keys", "named arguments", "flags", "arguments"],
+)
+def test_the_copies_of_a_string_are_limited(runner, code):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+
+    reply = runner(machine, f"local t, text = {{}}, ('x'):rep(2^20) {code}")
+
+    assert "too much memory" in reply.message
+
+
+def described_functions(count):
+    return f"""
+        local text = ('x'):rep(2^20)
+        for i = 1, {count} do
+          redis.register_function{{function_name = i, callback = text.len, description = text}}
+        end"""
+
+
+@pytest.mark.extended
+def test_the_descriptions_of_a_library_are_limited():
+    assert "too many steps" in load(new_machine(), described_functions(200)).message
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="the names and descriptions that a library generates for its functions, up to 160 MB for"
+    " each library, are not counted as the node's memory; let only trusted users load libraries",
+    raises=AssertionError,
+)
+def test_the_descriptions_of_a_library_count_as_memory():
+    machine = new_machine()
+    load(machine, described_functions(5))
+
+    machine.script_counts()
+
+    assert machine.sandbox.memory_bytes > 5 * MIB
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize(
+    "script",
+    [
+        "local a, b = {}, {} a.set = {[a] = 1, [b] = 1} b.set = a.set return a",
+        "table.insert(math, math) table.insert(math, math) return math",
+    ],
+    ids=["through keys", "through a read-only table"],
+)
+def test_a_result_that_expands_without_end_gets_an_error(monkeypatch, script):
+    monkeypatch.setattr(interpreter, "_COPIED_VALUES_MAX", 200)
+
+    assert "too much memory" in run(new_machine(), script).message
+
+
+@pytest.mark.plain
+def test_the_limit_on_copied_values_applies_to_each_call_and_result(monkeypatch):
+    monkeypatch.setattr(interpreter, "_COPIED_VALUES_MAX", 200)
+    machine = new_machine()
+    commands = f"for _ = 1, 3 do redis.call('DEL', {numbers(150)}) end"
+
+    assert run(machine, f"for _ = 1, 300 do cjson.encode({{1}}) end {commands}") is None
+    assert {((1,),)} == {run(machine, "return {{1}}") for _ in range(100)}
+
+
+@pytest.mark.extended
+@in_both_engines
+def test_a_result_of_arrays_runs_out_of_steps_before_it_has_too_many_values(prefix):
+    rows = interpreter._COPIED_VALUES_MAX // 1_002
+    script = (
+        f"local t, row = {{}}, {{{numbers(1_000)}}} for i = 1, {rows} do t[i] = row end return t"
+    )
+
+    assert "too many steps" in run(new_machine(), prefix + script).message
