@@ -4,6 +4,7 @@ import pytest
 
 from leto.kv import KeyValueMachine
 from leto.kv.lua.registration import Registration
+from leto.kv.storage.databases import LIBRARIES_DB
 from leto.resp import ErrorReply
 
 FLAGS = "flags={'no-writes'}"
@@ -63,3 +64,18 @@ def test_a_function_cannot_register_another():
     load(machine, "shop", "local add = redis.register_function " + returning("add('g', add)"))
 
     assert "only be called on FUNCTION LOAD" in call(machine).message
+
+
+@pytest.mark.parametrize(
+    "entry",
+    [(b"FCALL", b"f", b"0"), (b"FUNCTION", b"LOAD", f"#!lua name=other\n{returning(2)}".encode())],
+    ids=["FCALL", "FUNCTION LOAD"],
+)
+def test_an_old_log_is_not_applied_without_the_functions_that_other_nodes_have(entry):
+    machine = KeyValueMachine()
+    source = f"#!lua name=shop\n{returning(1)} fails_here()".encode()
+    machine.keyspace(LIBRARIES_DB).put(b"shop", source)  # as from another node's snapshot
+
+    assert 0 == machine.script_counts()["number_of_functions"]
+    with pytest.raises(AssertionError, match="level 2 or less"):
+        machine.apply(entry, 1)
