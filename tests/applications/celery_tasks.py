@@ -1,6 +1,6 @@
 """What the Celery worker of the tests runs, and the program that asks it to.
 
-The broker and the results are two databases of LETO. Like any program with tasks that may be
+LETO has the URL of the broker and of the results. Like any program with tasks that may be
 repeated, it asks again for a result that does not come: what a worker has just been given when a
 server dies is lost, with Redis too.
 """
@@ -12,9 +12,14 @@ import time
 
 from celery import Celery
 
+from tests.applications import recipes
+
 PATIENCE_S = 10
 ADDRESS = os.environ["LETO"]
-app = Celery("celery_tasks", broker=f"{ADDRESS}/0", backend=f"{ADDRESS}/1")
+PREFIX = recipes.to_dict(recipes.prefix_setting("Celery"))
+app = Celery("celery_tasks", broker=ADDRESS, backend=ADDRESS)
+app.conf.broker_transport_options = recipes.CELERY_OPTIONS | PREFIX
+app.conf.result_backend_transport_options = PREFIX
 
 
 @app.task(name="double")
@@ -33,8 +38,11 @@ def result_of(number, asked):
 
 
 if __name__ == "__main__":
-    results = []
-    for number in range(int(sys.argv[1])):
+    count, results = int(sys.argv[1]), []
+    assert any(app.control.ping(limit=1) for _ in range(60)), "the worker does not answer"
+    for number in range(count):
+        if number == count // 2:
+            print("halfway", flush=True)  # noqa: T201 - the test reads it
         results.append(double.delay(number))
         time.sleep(0.05)
     print(json.dumps([result_of(number, asked) for number, asked in enumerate(results)]))  # noqa: T201 - the test reads it

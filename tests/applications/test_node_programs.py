@@ -7,20 +7,24 @@ from pathlib import Path
 import pytest
 import redis
 
+from tests.applications import recipes
+
 pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("applications")]
 
 HERE = Path(__file__).parent
 MANY = 40
 
 
-def test_ioredis_node_redis_and_bullmq_do_everything_once(cluster, node_js):
-    with cluster.dying_leader(after_s=1.5) as port:
-        run = subprocess.run(  # noqa: PLW1510 - its words are in the assertion
-            [node_js, HERE / "programs.mjs", str(port)], capture_output=True, text=True, timeout=60
-        )
+def test_ioredis_node_redis_and_bullmq_do_everything_once(deployment, node_js):
+    deployment.create_user("BullMQ")
+    (tls,) = recipes.tls_settings("BullMQ")
+    own = json.dumps({"port": deployment.port, "password": recipes.USER_PASSWORD})
+    connection = f"{{...{recipes.IOREDIS}, ...{own}, {tls}}}"
+    options = f"{{connection: {connection}, {recipes.prefix_setting('BullMQ')}}}"
 
-    assert 0 == run.returncode, run.stderr
-    found = json.loads(run.stdout.splitlines()[-1])
+    output = deployment.run_through_failover([node_js, HERE / "programs.mjs", options])
+
+    found = json.loads(output.splitlines()[-1])
     assert [MANY, MANY] == found["ioredis"]
     assert [MANY, MANY] == found["nodeRedis"]
     assert [2 * number for number in range(MANY)] == found["bullmq"]

@@ -4,7 +4,6 @@ import asyncio
 import importlib
 import json
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -18,6 +17,9 @@ from kombu.transport.redis import QoS
 from limits import parse, storage, strategies
 from rq import Queue, SimpleWorker
 
+from leto_adapters.client import connect_blocking
+from tests.applications import recipes
+
 pytestmark = [pytest.mark.thorough, pytest.mark.xdist_group("applications")]  # they share a cluster
 
 HERE = Path(__file__).parent
@@ -28,6 +30,18 @@ def steps():
     for number in range(MANY):
         yield number
         time.sleep(0.05)
+
+
+def steps_through_failover(deployment):
+    for number in steps():
+        if number == MANY // 2:
+            deployment.kill_leader()
+        yield number
+
+
+def connect_as_user(deployment):
+    options = recipes.OPTIONS | recipes.login_options("redis-py")
+    return redis.Redis("127.0.0.1", deployment.port, **options)
 
 
 def double(number):
@@ -67,24 +81,24 @@ def test_redis_py_hears_channels(cluster):
     assert [b"%d" % number for number in range(MANY)] == messages[:-1]
 
 
-def test_celery_does_every_task_and_returns_its_result(cluster):
-    with cluster.dying_leader(after_s=3) as port:
-        environment = os.environ | {"LETO": f"redis://127.0.0.1:{port}"}
-        worker = subprocess.Popen(
-            [sys.executable, "-m", "celery", "-A", "celery_tasks", "worker", "-P", "solo"],
-            cwd=HERE,
-            env=environment,
-        )
-        try:
-            asked = [sys.executable, HERE / "celery_tasks.py", str(MANY)]
-            said = subprocess.run(  # noqa: PLW1510 - its words are in the assertion
-                asked, cwd=HERE, env=environment, capture_output=True, text=True, timeout=100
-            )
-        finally:
-            worker.send_signal(signal.SIGTERM)
-            worker.wait(30)
+def test_celery_does_every_task_and_returns_its_result(deployment):
+    deployment.create_user("Celery")
+    (url,) = recipes.tls_settings("Celery", deployment.port)
+    environment = os.environ | {
+        "LETO": url,
+        "PYTHONPATH": str(HERE.parents[1]),
+        "C_FORCE_ROOT": "1",
+    }
+    python, module = [sys.executable, "-m"], "tests.applications.celery_tasks"
 
-    assert [2 * number for number in range(MANY)] == json.loads(said.stdout), said.stderr
+    worker = subprocess.Popen([*python, "celery", "-A", module, "worker", "-c1"], env=environment)
+    try:
+        output = deployment.run_through_failover([*python, module, str(MANY)], env=environment)
+    finally:
+        worker.terminate()
+        worker.wait(30)
+
+    assert [2 * number for number in range(MANY)] == json.loads(output)
 
 
 def test_the_manuals_patch_returns_celerys_jobs_while_other_jobs_are_acknowledged(
@@ -111,11 +125,12 @@ def test_the_manuals_patch_returns_celerys_jobs_while_other_jobs_are_acknowledge
         other.delete("unacked", "prefetched")
 
 
-def test_rq_does_every_job(cluster):
-    with cluster.dying_leader() as port, redis.Redis(port=port, db=2) as client:
+def test_rq_does_every_job(deployment):
+    deployment.create_user("RQ")
+    with connect_as_user(deployment) as client:
         queue = Queue(connection=client)
         jobs = []
-        for number in steps():
+        for number in steps_through_failover(deployment):
             jobs.append(queue.enqueue(double, number))
             if number % 10 == 9:
                 SimpleWorker([queue], connection=client).work(burst=True)
@@ -123,37 +138,82 @@ def test_rq_does_every_job(cluster):
         assert [2 * number for number in range(MANY)] == [job.return_value() for job in jobs]
 
 
-@pytest.fixture(scope="module")
-def django_caches(cluster):
-    """Django's own cache and django-redis's, at the last node."""
-    port = cluster.nodes[-1].port
-    backends = ("django.core.cache.backends.redis.RedisCache", "django_redis.cache.RedisCache")
+@pytest.fixture
+def django_caches(deployment):
+    """Django's own cache as the manual configures it, and django-redis's with the same options."""
+    location, login, _ = recipes.tls_settings("Django", deployment.port)
+    common = recipes.to_dict(location) | recipes.to_dict(recipes.prefix_setting("Django"))
+    options = recipes.OPTIONS | recipes.to_dict(login) | {"password": recipes.USER_PASSWORD}
     django_settings.configure(
         CACHES={
-            name: {"BACKEND": backend, "LOCATION": f"redis://127.0.0.1:{port}/{3 + number}"}
-            for number, (name, backend) in enumerate(
-                zip(("default", "other"), backends, strict=True)
-            )
+            "default": {
+                **common,
+                "BACKEND": "django.core.cache.backends.redis.RedisCache",
+                "OPTIONS": options,
+            },
+            "other": {
+                **common,
+                "BACKEND": "django_redis.cache.RedisCache",
+                "OPTIONS": {"CONNECTION_POOL_KWARGS": options},
+            },
         },
         SESSION_ENGINE="django.contrib.sessions.backends.cache",
     )
     return importlib.import_module("django.core.cache").caches
 
 
-def test_django_keeps_counts_sessions_and_locks(cluster, django_caches):
+def test_django_keeps_counts_sessions_and_locks(deployment, django_caches):
+    deployment.create_user("Django")
     sessions = importlib.import_module("django.contrib.sessions.backends.cache")
-    cluster.make_follower(cluster.nodes[-1])
-    with cluster.dying_leader():
-        session = sessions.SessionStore()
-        for cache in (django_caches["default"], django_caches["other"]):
-            cache.set("count", 0)
-        for number in steps():
-            for cache in (django_caches["default"], django_caches["other"]):
-                assert number + 1 == cache.incr("count")
-            with django_caches["other"].lock("guard", timeout=30):
-                session["number"] = number
-                session.save()
-            assert number == sessions.SessionStore(session.session_key)["number"]
+    session = sessions.SessionStore()
+    for name in django_caches:
+        django_caches[name].set(name, 0)
+
+    for number in steps_through_failover(deployment):
+        for name in django_caches:
+            assert number + 1 == django_caches[name].incr(name)
+        with django_caches["other"].lock("guard", timeout=30):
+            session["number"] = number
+            session.save()
+        assert number == sessions.SessionStore(session.session_key)["number"]
+
+
+def test_letos_client_leads_and_takes_locks(deployment):
+    deployment.create_user("Leto's locks")
+    prefix, tokens = recipes.prefix_setting("Leto's locks"), []
+    addresses = [f"127.0.0.1:{node.port}" for node in reversed(deployment.nodes)]
+
+    with (
+        connect_blocking(addresses, name="one", **recipes.login_options("Leto's client")) as client,
+        client.lead(f"{prefix}nightly", ttl_s=60),
+    ):
+        for _ in steps_through_failover(deployment):
+            with client.lock(f"{prefix}stock") as token:
+                tokens.append(token)
+        assert "one" == client.leader(f"{prefix}nightly")
+
+    assert sorted(set(tokens)) == tokens
+
+
+def test_a_sentinel_client_follows_the_leader(deployment):
+    deployment.create_user()
+    client = recipes.connect_through_sentinel_with_tls([node.port for node in deployment.nodes])
+
+    for number in steps_through_failover(deployment):
+        client.sadd("shop:numbers", number)
+
+    assert MANY == client.scard("shop:numbers")
+
+
+def test_the_guides_user_sees_the_names_of_other_tenants_but_changes_nothing(deployment):
+    deployment.create_user()
+    deployment.execute(deployment.nodes[0], "SET", "other:key", 1)
+
+    with connect_as_user(deployment) as client:
+        assert [b"other:key"] == list(client.scan_iter("other:*"))
+        for command in ("GET other:key", "FLUSHDB", "FUNCTION FLUSH", "FUNCTION LOAD REPLACE code"):
+            with pytest.raises(redis.exceptions.NoPermissionError):
+                client.execute_command(*command.split())
 
 
 def test_limits_lets_as_many_through_as_it_says(cluster):
