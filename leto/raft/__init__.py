@@ -12,8 +12,9 @@ The modules, in reading order:
     - Protocol rules: `dispatch`, `role_changes`, `log_updates`, `election`, `replication`,
       `commitment`, `snapshots`, `snapshot_sending`, `snapshot_receiving`, `membership`, `transfer`,
       `reads`, `leases`, `slow_disks`, `forced_recovery`, `split`, `fail_stop`.
-    - Interface: `boot` builds the initial state, `node` is the entry point, `status` is a
-      read-only view, and `observation` lets a simulator watch every node.
+    - Interface: `boot` builds the initial state, `node` is the entry point, `validation` rejects a
+      driver's mistakes, `status` is a read-only view, and `observation` lets a simulator watch
+      every node.
 """
 
 from typing import TYPE_CHECKING

@@ -25,7 +25,6 @@ from leto.raft.actions import Refusal
 from leto.raft.configuration import Configuration, MemberRole
 from leto.raft.election import FAILOVER_STEP_US
 from leto.raft.entries import Command, Entry
-from leto.raft.errors import EventOutOfOrder
 from leto.raft.events import SplitApplied
 from leto.raft.lag import LagMeter
 from leto.raft.log_updates import extend_log, truncate_log
@@ -37,23 +36,9 @@ from leto.raft.types import EntryId
 
 
 def on_split_applied(state: State, event: SplitApplied) -> None:
-    """Move this node to the new cluster, replacing the log after the split entry.
-
-    Raises:
-        EventOutOfOrder: The entry is not in the pending `Apply`, or this node is not a splitting
-            member.
-    """
+    """Move this node to the new cluster, replacing the log after the split entry."""
     index = event.index
-    if not state.last_applied < index <= state.applying_index:
-        raise EventOutOfOrder(
-            f"SplitApplied names entry {index}, which is not in the pending Apply"
-        )
     old_configuration = state.configurations.as_of(index)
-    if state.node_id not in old_configuration.splitting:
-        raise EventOutOfOrder(
-            f"SplitApplied names entry {index}, but the configuration at that entry does not list"
-            " this node as a splitting member"
-        )
     state.applying_index, state.apply_lag = 0, LagMeter()
     state.commit_index = state.last_applied = index
     if state.log.last.index > index:
