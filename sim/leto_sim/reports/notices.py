@@ -10,7 +10,7 @@ import warnings
 from collections.abc import Hashable, Iterable
 from typing import Final
 
-collectors: Final[list[dict[Hashable, list[str]]]] = []
+collectors: Final[list[dict[Hashable, Iterable[str]]]] = []
 """For each running pytest session, the notices of its current test, by their source."""
 
 
@@ -22,4 +22,7 @@ def publish_notices(source: Hashable, notices: Iterable[str], category: type[War
         sys.stderr.writelines(f"leto: {text}\n" for text in notices)
     else:
         for text in notices:
-            warnings.warn(text, category, stacklevel=3)
+            try:
+                warnings.warn(text, category, stacklevel=3)
+            except category:  # the program has turned warnings into errors
+                sys.stderr.write(f"leto: {text}\n")

@@ -8,6 +8,7 @@ from leto_sim.reports.notation import MachineNotation
 from leto_sim.runs.invariants import Invariant, ScheduledFault
 from leto_sim.workloads import Registers, RegisterWorkload, Workload
 from leto_sim.workloads.classes import AnyFactory, Outcomes, as_state_machine
+from leto_sim.workloads.tally import Tally
 
 
 @attrs.frozen(kw_only=True)
@@ -22,11 +23,12 @@ class SystemUnderTest:
     invariants: tuple[Invariant, ...] = ()
     faults: tuple[ScheduledFault, ...] = ()  # in addition to the scenario's plan
     compares_every_content: bool = False  # compare after each command, not only at snapshots
+    tally: Tally | None = attrs.field(default=None, eq=False, repr=False)  # of generated calls
     _outcomes: Outcomes = attrs.field(factory=dict, init=False, eq=False, repr=False)
 
     def new_machine(self) -> StateMachine:
         """Create a state machine, in an adapter if it is a class with `@command`."""
-        return as_state_machine(self.machine(), self._outcomes)
+        return as_state_machine(self.machine(), self._outcomes, self.tally)
 
     @property
     def notation(self) -> Notation:
