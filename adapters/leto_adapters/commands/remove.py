@@ -8,7 +8,7 @@ from leto_adapters.cluster_client.leaders import (
     RetryLater,
     retry_until_done,
 )
-from leto_adapters.cluster_client.visitors import is_database
+from leto_adapters.cluster_client.visitors import is_database, list_visitors
 from leto_adapters.commands import subcommand
 from leto_adapters.errors import Failed
 
@@ -32,7 +32,9 @@ def main(arguments: Sequence[str]) -> int:
             ) from error
         slots = leader.slots
         retry_until_done(lambda: _leave(leaders, options.name, leader.first_slot))
-        if is_database(leader.info):
+        if any(visitor.name == options.name for visitor in list_visitors(leader.info)):
+            print(f"{options.name} is no longer a member")
+        elif is_database(leader.info):
             print(f"{options.name} is no longer a member. Remove it from peers= on all hosts")
         else:
             print(
