@@ -168,6 +168,123 @@ def test_calls_that_have_ended_do_not_count_as_nested(prefix):
     assert 1_000 == run(new_machine(), prefix + script)
 
 
+@pytest.mark.extended
+@in_both_engines
+@pytest.mark.parametrize(
+    "step",
+    [
+        "kept[i] = coroutine.create(idle)",
+        "kept[i] = coroutine.create(idle) coroutine.resume(kept[i], unpack({}, 1, 7000))",
+        "kept[i] = coroutine.wrap(idle) kept[i]() kept[i](unpack({}, 1, 7000))",
+    ],
+    ids=["new", "first arguments", "later arguments"],
+)
+def test_coroutines_that_outgrow_the_memory_get_an_error(prefix, step):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = f"""{prefix}
+        local function idle() while true do coroutine.yield() end end
+        local kept = {{}}
+        for i = 1, 1e6 do {step} end"""
+
+    assert "too much memory" in run(machine, script).message
+
+
+# Leaves too little memory even for a short string.
+FILL_MEMORY = """
+    local strings, count, kept = {0, 0, 0, 0, 0, 0, 0, 0}, 0
+    local function keep_much() kept = {kept, unpack(strings, 1, 1000)} end
+    local function keep_little() kept = {kept} end
+    local function keep_string() count = count + 1 strings[count] = string.char(200, count) end
+    local function fill_memory()
+      while pcall(keep_much) do end
+      while pcall(keep_little) do end
+      while pcall(keep_string) do end
+    end
+    """
+
+
+def test_coroutines_may_nest_too_deeply_while_the_memory_is_full():
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = """
+        local chain, failure = {}
+        local function grow_stack(depth) if depth > 0 then grow_stack(depth - 1) end end
+        for i = 1, 210 do
+          chain[i] = coroutine.create(function()
+            grow_stack(8)
+            coroutine.yield()
+            local ok, message = coroutine.resume(chain[i + 1])
+            if not ok then failure = message end
+          end)
+          coroutine.resume(chain[i])
+        end
+        fill_memory()
+        coroutine.resume(chain[1])
+        return failure"""
+
+    assert b"C stack overflow" == run(machine, FILL_MEMORY + script)
+
+
+@pytest.mark.extended
+@pytest.mark.plain
+@in_both_engines
+@pytest.mark.parametrize(
+    "catch",
+    [
+        "pcall(body)",
+        "xpcall(body, type)",
+        "xpcall(body, spin)",
+        "coroutine.resume(coroutine.create(body))",
+    ],
+)
+@pytest.mark.parametrize("fill", ["fill_memory()", "catch(run_out)"], ids=["memory", "stack"])
+def test_a_loop_is_stopped_although_the_step_hook_fails(monkeypatch, prefix, catch, fill):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 100_000)
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = f"""{prefix} {FILL_MEMORY}
+        local function spin() while true do end end
+        local function catch(body) {catch} end
+        local function run_out()
+          {fill}
+          while true do catch(spin) end
+        end
+        run_out()"""
+
+    assert re.search("too (many steps|much memory)", run(machine, script).message)
+
+
+@in_both_engines
+@pytest.mark.parametrize(
+    "arguments, results",
+    [
+        ("function() return 1, 2 end, error", (1, 1, 2)),
+        ("function() error(5, 0) end, function(e) return e + 1, 7 end", (None, 6)),
+        ("error, function(e) return e or error('again', 0) end", (None, b"again")),
+        ("error, error", (None, b"error in error handling")),
+        ("function() return ('x'):rep(2^30) end, type", (None, b"not enough memory")),
+    ],
+)
+def test_xpcall_calls_its_handler_as_lua_does(prefix, arguments, results):
+    assert results == run(new_machine(), f"{prefix} return {{xpcall({arguments})}}")
+
+
+@pytest.mark.parametrize("count", [0, 16, 17, 7_000])
+@pytest.mark.parametrize("start", ["coroutine.wrap(f)", "resumer(coroutine.create(f))"])
+def test_a_coroutine_receives_all_its_arguments(start, count):
+    script = f"""
+        local function resumer(thread)
+          return function(...) return select(2, coroutine.resume(thread, ...)) end
+        end
+        local function describe(...) return {{select('#', ...), (select(2, ...)) or 0}} end
+        local function f(...) return describe(coroutine.yield(describe(...))) end
+        local resume, values = {start}, {{nil, 5}}
+        return {{resume(unpack(values, 1, {count})), resume(unpack(values, 1, {count}))}}"""
+
+    assert ((count, 5 if count else 0),) * 2 == run(new_machine(), script)
+
+
 # Calls `cmsgpack.unpack` below `depth` frames. Its results need the room of 45 further frames.
 DEEP_UNPACK = rf"""
     local packed = ('\1'):rep(7000)
