@@ -216,6 +216,13 @@ def test_the_guides_user_sees_the_names_of_other_tenants_but_changes_nothing(dep
                 client.execute_command(*command.split())
 
 
+def hit(limiter, name):
+    try:
+        return limiter.hit(parse("30/hour"), name)
+    except redis.exceptions.ClusterDownError:  # a script that was lost with its leader: not applied
+        return limiter.hit(parse("30/hour"), name)
+
+
 def test_limits_lets_as_many_through_as_it_says(cluster):
     with cluster.dying_leader() as port:
         store = storage.storage_from_string(f"redis://127.0.0.1:{port}/5")
@@ -224,6 +231,6 @@ def test_limits_lets_as_many_through_as_it_says(cluster):
             strategies.MovingWindowRateLimiter,
         ):
             limiter = strategy(store)
-            let_through = [limiter.hit(parse("30/hour"), strategy.__name__) for _ in steps()]
+            let_through = [hit(limiter, strategy.__name__) for _ in steps()]
 
             assert [True] * 30 + [False] * (MANY - 30) == let_through
