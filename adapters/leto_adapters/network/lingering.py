@@ -26,6 +26,7 @@ class Lingering(asyncio.Protocol):
         self._transport = transport
         self._on_closed = on_closed
         self._has_received_data = False
+        self._timer: asyncio.TimerHandle | None = None
         transport.pause_reading()  # uvloop chooses how to call the protocol when reading starts
         transport.set_protocol(self)
         try:
@@ -42,6 +43,8 @@ class Lingering(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Report the end of the connection to `on_closed`."""
+        if self._timer is not None:
+            self._timer.cancel()
         self._on_closed(exc)
 
     def _close_when_quiet(self, periods_left: int) -> None:
@@ -52,6 +55,7 @@ class Lingering(asyncio.Protocol):
         """
         if periods_left == _QUIET_PERIODS_MAX or (self._has_received_data and periods_left):
             self._has_received_data = False
-            asyncio.get_running_loop().call_later(QUIET_S, self._close_when_quiet, periods_left - 1)
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(QUIET_S, self._close_when_quiet, periods_left - 1)
         else:
             self._transport.close()
