@@ -1,3 +1,6 @@
+import sys
+from itertools import pairwise
+
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -93,6 +96,28 @@ def test_what_was_cleared_leaves_memory_little_by_little(keyspace):
         keyspace.advance_time(0)
         assert keyspace.unfreed_count < left
         left = keyspace.unfreed_count
+
+
+@pytest.mark.parametrize("has_view", [False, True])
+def test_cleared_expiry_times_leave_memory_little_by_little(keyspace, has_view):
+    count = 20_000
+    for number in range(count):
+        keyspace.put(b"%d" % number, b"v")
+        keyspace.expire_at(b"%d" % number, 1_000 + number)
+    view = keyspace.view() if has_view else None
+    blocks = [sys.getallocatedblocks()]
+
+    keyspace.clear()
+    blocks.append(sys.getallocatedblocks())
+    while keyspace.unfreed_count:
+        keyspace.free_some()
+        blocks.append(sys.getallocatedblocks())
+
+    assert count > max(before - after for before, after in pairwise(blocks))
+    if view is None:
+        assert 3 * count < blocks[0] - blocks[-1]  # at least each key, its time, and their pair
+    else:
+        assert count == len(list(view.keys_expiring_by(1_000 + count)))
 
 
 def test_memory_is_estimated_from_sizes_and_counts(keyspace):
