@@ -71,6 +71,36 @@ def test_clients_are_served_while_a_snapshot_is_written(world):
     assert served > 10
 
 
+def test_a_snapshot_outruns_the_log(world):
+    machine = world.founded(limits=SMALL)
+    fill(world, machine, 1_000)  # 125 kB, which take 300 ms at the usual pace
+    client, writer = world.client(machine), world.client(machine)
+
+    client.send("SNAPSHOT")
+    written_bytes = 0
+    while not client.received():
+        writer.send(f"SET other {'x' * 1_000}")
+        written_bytes += 1_000
+        world.run(1)
+
+    assert written_bytes < 125_000 / 2
+
+
+def test_a_snapshot_that_is_far_behind_the_log_still_takes_steps(world):
+    machine = world.founded(limits=SMALL)
+    fill(world, machine, 1_000)
+    client, writer = world.client(machine), world.client(machine)
+    client.send("SNAPSHOT")
+    world.run(1)
+
+    writer.send(f"SET other {'x' * 200_000}")
+    world.run(10)
+
+    assert [] == client.received()
+    world.run(30)
+    assert [OK] == client.received()
+
+
 def test_two_chunks_at_most_are_under_way(world):
     machine = world.founded(limits=attrs.evolve(SMALL, snapshot_chunk_interval_us=0))
     fill(world, machine)
