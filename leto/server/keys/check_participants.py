@@ -73,9 +73,9 @@ class CheckParticipants:
         self._absent = [node_id for node_id in self._absent if configuration.member(node_id)]
 
     @property
-    def is_waiting(self) -> bool:
-        """True if some follower is still expected to send its digests."""
-        return bool(self._awaited)
+    def awaited_ids(self) -> list[NodeId]:
+        """The followers that are still expected to send their digests."""
+        return list(self._awaited)
 
     @property
     def has_absent_node(self) -> bool:

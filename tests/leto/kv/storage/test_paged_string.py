@@ -10,6 +10,7 @@ from leto.kv.storage.frozen_state import PART_COUNT
 from leto.kv.storage.keyspace import BUCKET_COUNT
 from leto.kv.storage.paged_string import PAGE_BYTES, PagedString, overwrite_range, read_range
 from leto.levels import COMMAND_LEVEL
+from leto.steps import run_steps
 
 LONG = Random(1).randbytes(300_000)
 PART_OF_K = crc32(b"k") % BUCKET_COUNT // (BUCKET_COUNT // PART_COUNT)
@@ -57,7 +58,8 @@ def test_nothing_shows_whether_a_string_is_paged(command):
 
     assert flat.apply(request, 1) == paged.apply(request, 1)
     assert flat.digest() == paged.digest()
-    assert flat.freeze().key_digests(PART_OF_K) == paged.freeze().key_digests(PART_OF_K)
+    flat_keys, paged_keys = (each.freeze().key_digests(PART_OF_K) for each in (flat, paged))
+    assert run_steps(flat_keys) == run_steps(paged_keys)
     assert watch_token_of(flat.keyspace(0), b"k") == watch_token_of(paged.keyspace(0), b"k")
 
 

@@ -6,6 +6,7 @@ import pytest
 from leto.raft.actions import RoleName
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
+from leto.server.keys import consistency_check
 
 
 @pytest.fixture
@@ -26,6 +27,20 @@ def content_of(machine):
 
 def followers(cluster):
     return [machine for machine in cluster if machine.role is not RoleName.LEADER]
+
+
+def has_frozen_state(machine):
+    return machine.door._consistency_check._frozen_state is not None
+
+
+def result_of(machine):
+    return machine.node.status.last_check_result
+
+
+@pytest.fixture
+def short_timeouts(monkeypatch):
+    monkeypatch.setattr(consistency_check, "_CHECK_TIMEOUT_US", 100_000)
+    monkeypatch.setattr(consistency_check, "_RETRY_DELAY_US", 5_000_000)
 
 
 def test_nodes_that_hold_the_same_say_so_whichever_is_asked(world, cluster):
@@ -49,6 +64,80 @@ def test_an_outvoted_node_serves_nothing_wrong_after_the_leaders_death(world, cl
 
     assert b"wrong" not in replies
     assert [b"2", b"2"] == [replies[-1], world.client(other).execute("GET a")]
+
+
+def test_nodes_release_their_frozen_states_if_they_are_equal(world, cluster):
+    world.client(cluster[0]).execute("RAFT COMPARE")
+    world.run(10)
+
+    assert [False] * 3 == list(map(has_frozen_state, cluster))
+
+
+def test_nodes_keep_their_frozen_states_if_they_differ(world, cluster):
+    content_of(cluster[2]).keyspace(0).put(b"a", b"wrong")
+
+    world.client(cluster[0]).execute("RAFT COMPARE")
+    world.run(10)
+
+    assert [True] * 3 == list(map(has_frozen_state, cluster))
+
+
+def test_a_node_that_applies_a_check_after_its_result_keeps_no_frozen_state(world, cluster):
+    leader, _, late = cluster
+    late.holds_disk = True
+    world.client(leader).send("RAFT COMPARE")
+    world.run(10)
+    late.cut_off()  # so the leader does not wait for it
+    late.unreachable = False
+    world.step_until(lambda: result_of(late) is not None)
+    applied_count = len(late.applied)
+
+    late.release_disk()
+    world.step_until(lambda: len(late.applied) > applied_count)
+
+    assert not has_frozen_state(late)
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("short_timeouts")
+def test_a_check_that_times_out_has_no_result_and_is_repeated(world, cluster):
+    leader, _, slow = cluster
+    slow.holds_disk = True
+
+    reply = world.client(leader).execute("RAFT COMPARE")
+
+    assert ErrorReply("ERR no result: id3 did not report in time") == reply
+    assert [(("nodes", "id3"),)] == [log.fields for log in leader.logs if "no result" in log.event]
+    slow.release_disk()
+    world.run(4_000)
+    assert [None] * 3 == list(map(result_of, cluster))
+    world.run(2_000)
+    assert ["equal"] * 3 == [str(result_of(machine)) for machine in cluster]
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("short_timeouts")
+def test_a_difference_is_reported_although_another_node_times_out(world, cluster):
+    leader, odd, slow = cluster
+    content_of(odd).keyspace(0).put(b"a", b"wrong")
+    slow.holds_disk = True
+
+    reply = world.client(leader).execute("RAFT COMPARE")
+
+    assert ErrorReply("ERR nodes differ: keys 0:a") == reply
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("short_timeouts")
+def test_the_digests_of_large_data_may_take_longer_than_the_timeout(world, cluster):
+    large = bytes(15 << 20)  # 15 steps in 150 ms, and as many to name the key
+    for machine in cluster:
+        content_of(machine).keyspace(0).put(b"large", large)
+    content_of(cluster[2]).keyspace(0).put(b"large", large + b"!")
+
+    reply = world.client(cluster[0]).execute("RAFT COMPARE")
+
+    assert ErrorReply("ERR id3 differs: keys 0:large") == reply
 
 
 def test_a_check_does_not_wait_for_a_node_that_has_left(world, cluster):
