@@ -12,4 +12,4 @@ def publish_tally(tally: Tally) -> None:
     if collectors:
         cast("Tally", collectors[-1].setdefault(source, Tally(tally.machine_class))).add(tally)
     else:
-        publish_notices(source, tally, UserWarning)
+        publish_notices(source, tally, UserWarning, stacklevel=4)

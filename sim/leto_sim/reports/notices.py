@@ -14,7 +14,9 @@ collectors: Final[list[dict[Hashable, Iterable[str]]]] = []
 """For each running pytest session, the notices of its current test, by their source."""
 
 
-def publish_notices(source: Hashable, notices: Iterable[str], category: type[Warning]) -> None:
+def publish_notices(
+    source: Hashable, notices: Iterable[str], category: type[Warning], stacklevel: int = 3
+) -> None:
     """Replace the notices of `source` for the current test. Without pytest, show them at once."""
     if collectors:
         collectors[-1][source] = list(notices)
@@ -23,6 +25,6 @@ def publish_notices(source: Hashable, notices: Iterable[str], category: type[War
     else:
         for text in notices:
             try:
-                warnings.warn(text, category, stacklevel=3)
+                warnings.warn(text, category, stacklevel=stacklevel)
             except category:  # the program has turned warnings into errors
                 sys.stderr.write(f"leto: {text}\n")

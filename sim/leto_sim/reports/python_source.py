@@ -10,6 +10,7 @@ from typing import Any
 import attrs
 
 from leto.replicated.pydantic_support import is_pydantic_model
+from leto_sim.workloads.references import Latest
 
 
 def format_call(name: str, arguments: Iterable[object], keywords: Mapping[str, object]) -> str:
@@ -24,7 +25,7 @@ def format_value(value: Any) -> str:  # noqa: ANN401 - any value, and a case for
         cls = type(value).__name__
         is_named = (value.name or "").isidentifier()  # a combination of flags is not
         return f"{cls}.{value.name}" if is_named else format_call(cls, [value.value], {})
-    if (fields := _constructor_arguments(value)) is not None:
+    if not isinstance(value, Latest) and (fields := _constructor_arguments(value)) is not None:
         return format_call(type(value).__name__, (), fields)
     match value:
         case str() if '"' not in value and "'" not in value:

@@ -24,7 +24,13 @@ def format_timeline(journal: Journal, notation: Notation) -> Sequence[str]:
 
     A command stands at the event at which the first node has applied it.
     """
-    rows = [_Row(*each) for each in journal.applied_commands]
+    applied = journal.applied_commands
+    passed = notation.passed([command for _, command in applied])
+    rows = [
+        _Row(event, call)
+        for (event, command), call in zip(applied, passed, strict=True)
+        if call or not command
+    ]
     if not rows:
         return ()
     faults = journal.fault_lines[-_FAULTS_MAX:]

@@ -1,0 +1,74 @@
+"""The explorer's scripts for the tools that use Hypothesis, whose strategies give the literals."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property
+from random import Random
+from typing import Final
+
+from leto_sim.api.machine_check.classes import ClassFactory, command_call_strategy, draw_commands
+from leto_sim.api.machine_check.own_strategies import fixed_slots
+from leto_sim.reports.command_notices import publish_tally
+from leto_sim.workloads.classes import cluster_commands, public_commands
+from leto_sim.workloads.exploration.explorer import CommandCounts, Explorer
+from leto_sim.workloads.tally import Tally
+
+_LITERAL_CALLS_MAX: Final = 60  # of each command
+_LITERAL_CALLS_PER_SCRIPT: Final = 10
+
+
+class Scripts(Sequence[Sequence[bytes]]):
+    """A number of scripts for a class. Each is written when it is first needed.
+
+    Later scripts reach further, because the explorer learns.
+    """
+
+    def __init__(self, factory: ClassFactory, count: int, *, advances_time: bool) -> None:
+        self._factory, self._count, self._advances_time = factory, count, advances_time
+        self._written: list[Sequence[bytes]] = []
+        self._is_published = False
+
+    def __len__(self) -> int:
+        return self._count
+
+    def __getitem__(self, index: int) -> Sequence[bytes]:  # type: ignore[override]  # no slices
+        index = range(self._count)[index]
+        while len(self._written) <= index:
+            self._written.append(self._explorer.write_script())
+        return self._written[index]
+
+    def __iter__(self) -> Iterator[Sequence[bytes]]:
+        """Yield the scripts. The inherited method would hide an `IndexError` of the explorer."""
+        return (self[index] for index in range(self._count))
+
+    @property
+    def tally(self) -> Tally:
+        """The outcomes of the calls that the explorer has tried."""
+        return self._explorer.tally
+
+    @property
+    def counts(self) -> Mapping[str, CommandCounts]:
+        """The counts of these calls, by command."""
+        return self._explorer.counts
+
+    def publish_notices(self) -> None:
+        """Publish the notices about these calls, unless that has been done."""
+        if not self._is_published:
+            self._is_published = True
+            publish_tally(self.tally)
+
+    @cached_property
+    def _explorer(self) -> Explorer:
+        table = cluster_commands(self._factory())
+        count = min(_LITERAL_CALLS_MAX, _LITERAL_CALLS_PER_SCRIPT * self._count)
+        calls = [
+            call
+            for name in (public_commands(table) if count else ())
+            for call in draw_commands(command_call_strategy(table, name), count, seed=0)
+        ]
+        return Explorer(
+            self._factory,
+            calls,
+            Random(0),
+            advances_time=self._advances_time,
+            fixed=fixed_slots(table),
+        )

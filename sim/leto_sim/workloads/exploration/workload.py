@@ -1,0 +1,67 @@
+"""The commands that `simulate` generates for a class. Its clients send them in a random order.
+
+The scripts are the same for all seeds, so that a test with many short runs explores only once. A
+seed has its own literal calls, and its own selection from the scripts.
+"""
+
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import lru_cache
+from random import Random
+from typing import Final, NamedTuple, cast
+
+from leto.replicated import Machine
+from leto_sim.workloads.classes import cluster_commands, public_commands
+from leto_sim.workloads.exploration.explorer import Explorer
+from leto_sim.workloads.random_calls import draw_calls
+from leto_sim.workloads.references import Step, decode_step
+from leto_sim.workloads.tally import Tally
+
+_SCRIPTS: Final = 6
+_LITERAL_CALLS: Final = 60  # of each command
+_STEPS_PER_COMMAND: Final = 48  # so a command that rarely succeeds is sent as often as any other
+
+
+class _Exploration(NamedTuple):
+    steps: Mapping[str, Sequence[bytes]]  # by command
+    tally: Tally
+
+
+def add_explored_calls(
+    factory: Callable[[], Machine],
+    calls: Sequence[bytes],
+    rng: Random,
+    tally: Tally,
+    *,
+    advances_time: bool,
+) -> Sequence[bytes]:
+    """Return these literal calls and ones that build on each other; count the latter in `tally`."""
+    is_hashable = isinstance(cast("object", factory), Hashable)
+    explore = _explore if is_hashable else _explore.__wrapped__
+    exploration = explore(factory, advances_time=advances_time)
+    tally.add(exploration.tally)
+    steps = [
+        step
+        for kept in exploration.steps.values()
+        for step in rng.choices(kept, k=_STEPS_PER_COMMAND)
+    ]
+    if not advances_time and not any(decode_step(step).references for step in steps):
+        return calls
+    return [*(Step(call, {}, 0 if advances_time else None).encode() for call in calls), *steps]
+
+
+def forget_scripts() -> None:
+    """Explore each class again, because the next test may have patched what its commands use."""
+    _explore.cache_clear()
+
+
+@lru_cache(maxsize=8)
+def _explore(factory: Callable[[], Machine], *, advances_time: bool) -> _Exploration:
+    table, rng = cluster_commands(factory()), Random(0)
+    calls = draw_calls(table, rng, _LITERAL_CALLS)
+    explorer = Explorer(factory, calls, rng, advances_time=advances_time)
+    steps: dict[str, list[bytes]] = {}
+    if advances_time or any(map(table.parameters, public_commands(table))):
+        for _ in range(_SCRIPTS):
+            for step in explorer.write_script():
+                steps.setdefault(decode_step(step).name, []).append(step)
+    return _Exploration(steps, explorer.tally)
