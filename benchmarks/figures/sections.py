@@ -13,7 +13,7 @@ from benchmarks.speed.restart import JOIN, RESTART
 from benchmarks.speed.search import OWN_TOOLS, PEERS, REAL_BUGS, Comparison, Search
 from benchmarks.speed.throughput import ETCD, LETO
 from benchmarks.support.picture import Bar, picture
-from benchmarks.support.report import REDIS, markdown_table, seconds, with_range
+from benchmarks.support.report import REDIS, markdown_table, middle, seconds, with_range
 
 Result = Mapping[str, Any]
 Rounds = Mapping[str, Sequence[float]]  # for each system, its value in each round
@@ -68,9 +68,10 @@ def format_sections(header: Header, results: Mapping[str, Result]) -> dict[str, 
         "long work": _long_work(results["snapshot_under_load"], results["restart"]),
         "database": _database(results["database_peers"]),
         "objects": _objects(results["replicated_calls"]),
-        "search": _search(results["search"]),
+        "search": _search(header, results["search"]),
         "simulation": _simulation(results["hosts"]),
         "summary": _summary(header, results),
+        "search summary": _search_summary(results["search"]),
     }
     return {name: "\n".join(lines) for name, lines in sections.items()}
 
@@ -266,12 +267,17 @@ def _share(found: Collection[str], bugs: Collection[str]) -> str:
     return f"{sum(bug in found for bug in bugs)} of {len(bugs)}"
 
 
-def _search(result: Result) -> list[str]:
+def _search(header: Header, result: Result) -> list[str]:
     comparison = _comparison(result)
     found = f"Found in {comparison.budget_s:g} s"
     headings = "", found, "Time / Leto's", "Ended early", "False alarms"
     rows = [_tool_row(comparison, tool) for tool in comparison.compared_tools]
-    return [*markdown_table(headings, rows), "", *_paragraph(_describe_default_budget(comparison))]
+    conditions = (
+        f"Measured on {header.date}: commit `{header.commit}` and frontrun"
+        f" {header.peers['frontrun']}, at a load average of {comparison.load:.1f}."
+    )
+    text = _paragraph(f"{_describe_default_budget(comparison)} {conditions}")
+    return [*markdown_table(headings, rows), "", *text]
 
 
 def _tool_row(comparison: Comparison, tool: str) -> list[str]:
@@ -290,7 +296,8 @@ def _describe_default_budget(comparison: Comparison) -> str:
     bugs, found = sorted(comparison.programs_of()), comparison.found_by(*OWN_TOOLS)
     held_out = [bug for bug in bugs if REAL_BUGS[bug].get("is_held_out")]
     missed = [f"[{bug}]({REAL_BUGS[bug]['report']})" for bug in bugs if bug not in found]
-    longest_s = max(one.processor_s for one in comparison.searches if one.tool in OWN_TOOLS)
+    own = [one for one in comparison.searches if one.tool in OWN_TOOLS]
+    longest_s = max(max(one.processor_s, one.repaired_processor_s) for one in own)
     return (
         f"With their default budgets, which take up to {longest_s:.0f} s here, `@world.test` and"
         f" `check_class` together find **{_share(found, bugs)}** bugs, including"
@@ -310,25 +317,37 @@ def _simulation(hosts: Result) -> list[str]:
 
 def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
     """Return the README's table."""
-    rows = [*_server_rows(results), *_library_rows(results), _simulator_row(results["search"])]
+    rows = [*_server_rows(results), *_library_rows(results)]
     introduction = f"Leto {header.release} (`{header.commit}`), compiled, with all nodes and clients on one machine:"
     lines = [f"| {' | '.join(row)} |" for row in rows]
     return [introduction, "", "| What | Leto | Compared with |", "|---|---|---|", *lines]
 
 
-def _simulator_row(result: Result) -> _Row:
+def _search_summary(result: Result) -> list[str]:
+    """Return the README's comparison with the best peer, and Leto's own count."""
     comparison = _comparison(result)
-    bugs = comparison.common_programs
-    best = max(PEERS, key=lambda peer: len(comparison.times_s(peer)))
-    compared = f"{_share(comparison.times_s(best), bugs)} by the best peer, {_TOOL_NAMES[best]}"
-    if ratios := comparison.ratios_to_leto(best):
-        sooner = sum(ratio < 1 for ratio in ratios)
-        compared += f", which is faster on {sooner} of the {len(ratios)} that both find"
-    what = (
-        f"**Simulator**: known bugs found in real packages, in {comparison.budget_s:g} s each. A"
-        " language model wrote their tests, and the search was developed with some of them."
+
+    def merit(peer: str) -> tuple[int, float]:
+        return len(comparison.times_s(peer)), -middle(comparison.ratios_to_leto(peer))
+
+    best = max(PEERS, key=merit)
+    in_time = _share(comparison.times_s("Leto"), comparison.common_programs)
+    by_default = _share(comparison.found_by(*OWN_TOOLS), comparison.programs_of())
+    return _paragraph(
+        f"**Simulator**: with {comparison.budget_s:g} s of processor time for each, Leto finds"
+        f" {in_time} known bugs in real packages. The best peer, {_TOOL_NAMES[best]}, finds"
+        f" {len(comparison.times_s(best))}. {_describe_who_is_faster(comparison, best)} With its"
+        f" default budgets, and with the bugs that not all peers can run, Leto finds {by_default}."
     )
-    return what, _share(comparison.times_s("Leto"), bugs), compared
+
+
+def _describe_who_is_faster(comparison: Comparison, peer: str) -> str:
+    ratios = comparison.ratios_to_leto(peer)
+    if not ratios:
+        return "No bug is found by both."
+    ours, theirs = sum(ratio > 1 for ratio in ratios), sum(ratio < 1 for ratio in ratios)
+    winner = "Leto" if ours > theirs else "The peer"
+    return f"{winner} is faster on {max(ours, theirs)} of the {len(ratios)} that both find."
 
 
 def _rate_row(what: str, rates: Rounds, peer: str, description: str) -> _Row:

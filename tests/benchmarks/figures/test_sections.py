@@ -30,7 +30,11 @@ from benchmarks.support.report import REDIS, as_document
 from tests.support.services import SERVICES
 
 HEADER = Header(
-    version="1.2.3", commit="0123abcd", date="2030-01-02", machine="2 cores", peers={"etcd": "3.4"}
+    version="1.2.3",
+    commit="0123abcd",
+    date="2030-01-02",
+    machine="2 cores",
+    peers={"etcd": "3.4", "frontrun": "0.7"},
 )
 BUGS = list(search.REAL_BUGS)
 
@@ -126,7 +130,7 @@ def test_the_tools_are_compared_with_one_budget_on_the_bugs_that_all_can_run(res
         search.Search("Leto", "rich_progress", "fails", "passes", 5.1, 1),
         search.Search("frontrun", "rich_progress", "gives up", "passes", 1, 1),
         search.Search("stress", "rich_progress", "fails", "limit", 4, 1),
-        search.Search("Leto", "waitress_close", "fails", "passes", 1, 1),
+        search.Search("Leto", "waitress_close", "fails", "passes", 1, 30),
         search.Search("check_class", "loguru_enable", "fails", "fails", 1, 1),
     ]
     results["search"] = as_json(search.Comparison(tuple(searches), 0, budget_s=5))
@@ -137,10 +141,27 @@ def test_the_tools_are_compared_with_one_budget_on_the_bugs_that_all_can_run(res
     assert "| `@world.test` | 1 of 2 |  | 0 | 0 |" in text
     assert "| frontrun's default strategy | 0 of 2 |  | 1 | 1 |" in text
     assert "| a stress loop | 2 of 2 | 0.25 | 0 | 0 |" in text
+    assert "take up to 30 s" in text
     assert "**3 of 4** bugs, including 1 of 2 that are held out" in text
     assert "False alarms: 1. Missed: [loguru_enable]" in text
-    assert "| 1 of 2 | 2 of 2 by the best peer, a stress loop," in sections["summary"]
-    assert "faster on 1 of the 1 that both find" in sections["summary"]
+    assert "commit `0123abcd` and frontrun 0.7" in text
+    summary = sections["search summary"].replace("\n", " ")
+    assert "Leto finds 1 of 2 known bugs" in summary
+    assert "The best peer, a stress loop, finds 2." in summary
+    assert "Leto finds 3 of 4." in summary
+
+
+@pytest.mark.parametrize("leto_s, winner", [(0.5, "Leto"), (2, "The peer")])
+def test_the_readme_compares_leto_with_the_faster_of_two_equal_peers(results, leto_s, winner):
+    times_s = {"Leto": leto_s, "frontrun": 3, "stress": 1}
+    searches = [
+        search.Search(tool, BUGS[0], "fails", "passes", s, 1) for tool, s in times_s.items()
+    ]
+    results["search"] = as_json(search.Comparison(tuple(searches), 0))
+
+    summary = format_sections(HEADER, results)["search summary"].replace("\n", " ")
+
+    assert f"a stress loop, finds 1. {winner} is faster on 1 of the 1 that both find." in summary
 
 
 def test_the_figures_name_the_coming_release_and_the_measured_commit(results):
