@@ -113,7 +113,7 @@ def test_wrong_calls_before_every_call_of_a_run_change_none_of_its_actions(
 
 
 def test_swapped_arguments_are_named(cluster):
-    with pytest.raises(InvalidEvent, match="`now`, the second argument, not .* TimerFired"):
+    with pytest.raises(InvalidEvent, match=r"`now`, the second argument, not .* TimerFired"):
         cluster[1].node.handle(0, events.TimerFired())
 
 
