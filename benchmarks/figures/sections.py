@@ -9,8 +9,8 @@ import attrs
 
 from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PLAIN
 from benchmarks.speed.database_peers import FILE, POSTGRES
-from benchmarks.speed.restart import JOIN, RESTART
 from benchmarks.speed.search import OWN_TOOLS, PEERS, REAL_BUGS, Comparison, Search
+from benchmarks.speed.sessions import Sessions, Timing
 from benchmarks.speed.throughput import ETCD, LETO
 from benchmarks.support.picture import Bar, picture
 from benchmarks.support.report import REDIS, markdown_table, middle, seconds, with_range
@@ -65,7 +65,7 @@ def format_sections(header: Header, results: Mapping[str, Result]) -> dict[str, 
         "memory": _memory(results["memory"]),
         "failover": _failover(results["gaps"]),
         "clients": _clients(results["clients"]),
-        "long work": _long_work(results["snapshot_under_load"], results["restart"]),
+        "long work": _long_work(results["sessions"]),
         "database": _database(results["database_peers"]),
         "objects": _objects(results["replicated_calls"]),
         "search": _search(header, results["search"]),
@@ -206,22 +206,12 @@ def _clients(clients: Result) -> list[str]:
     return [*markdown_table(headings, rows), "", total]
 
 
-def _long_work(snapshot: Result, restart: Result) -> list[str]:
-    waits = {wait["what"]: wait for wait in restart["waits"]}
-    rows = [
-        [
-            "The leader takes a snapshot",
-            seconds(snapshot["snapshot_s"]),
-            f"{seconds(snapshot['during']['longest_s'])} for `SET`",
-        ],
-        ["All nodes restart, until the first read", seconds(waits[RESTART]["took_s"]), ""],
-        [
-            "A new node joins, until it votes",
-            seconds(waits[JOIN]["took_s"]),
-            f"{seconds(waits[JOIN]['ping_s'])} for `PING`",
-        ],
-    ]
-    return markdown_table((f"With {restart['keys']:,} keys", "Time", "Longest wait"), rows)
+def _long_work(result: Result) -> list[str]:
+    leto, redis = (
+        {operation: Timing(**timing) for operation, timing in result[server].items()}
+        for server in ("leto", "redis")
+    )
+    return [*Sessions(count=result["count"], leto=leto, redis=redis).lines()]
 
 
 def _database_rates(database: Result) -> dict[str, Rounds]:

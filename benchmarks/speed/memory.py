@@ -31,6 +31,7 @@ _WARM_UP_LOG_BYTES: Final = 40_000_000
 _WARM_UP_VALUE: Final = "w" * 20_000
 _COMMANDS: Final = {"hash": "HSET", "list": "RPUSH", "set": "SADD", "sorted set": "ZADD"}
 _ELEMENT_COUNTS: Final = (3, 100, 1_000)
+_TTL_S: Final = "86400"
 
 
 @attrs.frozen
@@ -39,23 +40,25 @@ class Shape:
 
     type_name: str
     element_count: int
+    has_ttl: bool = False
 
-    def write_command(self, key_number: int) -> list[str]:
-        """Return the command that creates the key with this number."""
+    def write_commands(self, key_number: int) -> list[list[str]]:
+        """Return the commands that create the key with this number."""
         key = f"key:{key_number:08}"
         if self.type_name == "string":
-            return ["SET", key, "v" * 100]
+            return [["SET", key, "v" * 100, *(["EX", _TTL_S] if self.has_ttl else [])]]
         command = [_COMMANDS[self.type_name], key]
         for index in range(self.element_count):
             element = f"{key_number:08}:{index:07}"
             prefixes = {"hash": [f"field:{index:010}"], "sorted set": [str(index)]}
             command += [*prefixes.get(self.type_name, []), element]
-        return command
+        return [command, ["EXPIRE", key, _TTL_S]] if self.has_ttl else [command]
 
     def __str__(self) -> str:
         """Return the label of the row."""
         is_string = self.type_name == "string"
-        return "string" if is_string else f"{self.type_name} of {self.element_count:,}"
+        label = "string" if is_string else f"{self.type_name} of {self.element_count:,}"
+        return f"{label} with a TTL" if self.has_ttl else label
 
 
 @attrs.frozen(kw_only=True)
@@ -109,6 +112,7 @@ def _measure_server(server: Program, port: int, element_count: int) -> ServerMem
     """Warm up an empty server, and then add the keys of one shape after the other."""
     shapes = [Shape("string", 1)]
     shapes += [Shape(type_name, count) for type_name in _COMMANDS for count in _ELEMENT_COUNTS]
+    shapes += [Shape("string", 1, has_ttl=True), Shape("hash", 3, has_ttl=True)]
     empty_bytes = server.memory_bytes()
     _warm_up(port)
     warm_bytes = server.memory_bytes()
@@ -145,7 +149,9 @@ def _measure_bytes_per_key(server: Program, port: int, shape: Shape, key_numbers
     with Client(port) as client:
         for start in range(0, len(key_numbers), keys_per_pipeline):
             numbers = key_numbers[start : start + keys_per_pipeline]
-            client.call_many(list(map(shape.write_command, numbers)))
+            client.call_many(
+                [command for each in numbers for command in shape.write_commands(each)]
+            )
     return (server.memory_bytes() - bytes_before) // len(key_numbers)
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import attrs
 
 from benchmarks.support.client import TIMEOUT_S, Client, Refused, Unknown, number
-from benchmarks.support.cluster import Node, scratch_directory, three_nodes
+from benchmarks.support.cluster import Node, RedisServer, scratch_directory, three_nodes
 from benchmarks.support.processes import Failure, wait_until
 from benchmarks.support.report import add_leto_flag, mebibytes, middle, parser, run, seconds, table
 
@@ -33,7 +33,7 @@ AFTERWARDS_S = 1.0
 class Probe:
     """A client that sends sequential SETs. Only its own thread records results."""
 
-    node: Node
+    node: Node | RedisServer
     stop: threading.Event = attrs.Factory(threading.Event)
     acknowledged_s: list[float] = attrs.Factory(list[float])  # the time of each reply
     errors: list[str] = attrs.Factory(list[str])

@@ -267,6 +267,10 @@ class RedisServer:
     port: int
     program: Program
 
+    def client(self) -> Client:
+        """Open a new connection to the server."""
+        return Client(self.port)
+
 
 @contextlib.contextmanager
 def redis_server(scratch: Path, *, syncs: bool = True) -> Generator[RedisServer]:

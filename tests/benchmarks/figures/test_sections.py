@@ -19,9 +19,8 @@ from benchmarks.speed import (
     hosts,
     memory,
     replicated_calls,
-    restart,
     search,
-    snapshot_under_load,
+    sessions,
     throughput,
     workloads,
 )
@@ -75,25 +74,17 @@ def clients_result():
     return clients.Survey(times=1, seen={"redis-py": seen})
 
 
-def snapshot_result():
-    waits = snapshot_under_load.Gaps(writes=9, median_s=0.001, longest_s=0.03)
-    return snapshot_under_load.SnapshotUnderLoad(
-        keys=9,
-        filled_in_s=1,
-        snapshot_s=2,
-        without=waits,
-        during=waits,
-        terms_before={},
-        terms_after={},
-        leader_memory_bytes=1,
-        leader_disk_bytes=1,
-        violations=(),
-    )
+def sessions_result():
+    leto = {
+        sessions.COMPARISON: sessions.Timing(took_s=3, longest_wait_s=0.02),
+        sessions.RESTART: sessions.Timing(took_s=4, longest_wait_s=None),
+    }
+    redis = {sessions.RESTART: sessions.Timing(took_s=2, longest_wait_s=None)}
+    return sessions.Sessions(count=9, leto=leto, redis=redis)
 
 
 @pytest.fixture
 def results():
-    waits = [restart.Wait(what=one, took_s=1, ping_s=1) for one in (restart.RESTART, restart.JOIN)]
     database_run = {"Leto": 100, database_peers.FILE: 4000, database_peers.POSTGRES: 400}
     times = [replicated_calls.Times(name, [1], [1e-4]) for name in replicated_calls.LIBRARIES]
     speeds = tuple((program, 5.0) for program in ("project", *SERVICES))
@@ -103,8 +94,7 @@ def results():
         "memory": memory_result(),
         "gaps": gaps.Gaps(gaps_s={loss: {"Leto": [0.04], "etcd": [1.2]} for loss in gaps.SIGNALS}),
         "clients": clients_result(),
-        "snapshot_under_load": snapshot_result(),
-        "restart": restart.Restart(keys=9, processor_s=1, waits=tuple(waits), violations=()),
+        "sessions": sessions_result(),
         "database_peers": database_peers.Outcome({case: [database_run] for case in DATABASE_CASES}),
         "replicated_calls": replicated_calls.Comparison(times),
         "hosts": hosts.Speeds(speeds=speeds, project_runs=1, peaks_mb=(1, 1)),
@@ -162,6 +152,13 @@ def test_the_readme_compares_leto_with_the_faster_of_two_equal_peers(results, le
     summary = format_sections(HEADER, results)["search summary"].replace("\n", " ")
 
     assert f"a stress loop, finds 1. {winner} is faster on 1 of the 1 that both find." in summary
+
+
+def test_long_work_shows_redis_server_only_where_it_has_the_operation(results):
+    section = format_sections(HEADER, results)["long work"]
+
+    assert f"| {sessions.COMPARISON} | 3.00 s | 20 ms |  |  |" in section
+    assert f"| {sessions.RESTART} | 4.00 s |  | 2.00 s |  |" in section
 
 
 def test_the_figures_name_the_coming_release_and_the_measured_commit(results):
