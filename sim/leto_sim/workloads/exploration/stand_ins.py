@@ -2,7 +2,7 @@
 
 Each is equal to its value and has its hash, so that the command can look it up. The stand-in for a
 number is ordered and printed like 1, and has no arithmetic. So it cannot cause much work, however
-large the number is.
+large the number is. A `Bound` follows a large number further, for a limited number of operations.
 """
 
 import operator
@@ -14,6 +14,7 @@ from uuid import UUID
 from leto_sim.workloads.slots import record_fields
 
 _COMPARISONS_MAX: Final = 5_000  # more mean a loop such as `while done != count`
+_HARMLESS_MAX: Final = 10**6  # as a count
 _UNARY: Final = "abs ceil float floor int invert neg pos round trunc"
 _BINARY: Final = "add and divmod floordiv lshift mod mul or pow rshift sub truediv xor"
 
@@ -29,7 +30,7 @@ class StandIn:
         has_met_equal: Whether it was found equal to something.
         has_met_now: Whether it was compared with the time, or the time was subtracted from it.
         is_calculated: Whether the command has tried to calculate with it.
-        is_index: Whether it has tried to use it as a count or a position, as `range` does.
+        is_index: Whether it has tried to use it as a count, a position or the end of a loop.
     """
 
     has_met_equal = has_met_now = is_calculated = is_index = False
@@ -129,6 +130,39 @@ class _Number(StandIn):
 for _name in (*_UNARY.split(), *_BINARY.split(), *(f"r{each}" for each in _BINARY.split())):
     if f"__{_name}__" not in vars(_Number):
         setattr(_Number, f"__{_name}__", _Number._calculate)  # noqa: SLF001 - of this module
+
+
+class Bound(_Number):
+    """A stand-in that shows whether a large number decides the length of a loop.
+
+    It is ordered like its number, and so takes the same branches. Its sums, differences and
+    quotients are ordinary numbers if they are small, and otherwise report to the same record.
+    """
+
+    def __init__(self, number: int, origin: "Bound | None" = None) -> None:
+        super().__init__(number, now_ms=0)
+        self.retire()  # it equals nothing
+        self._value, self._operations = number, 0
+        self._origin: Bound = self if origin is None else origin
+
+    def __index__(self) -> NoReturn:  # noqa: PLE0305 - it raises
+        self._origin.is_index = True
+        self._calculate()
+
+    def _operate(self, operation: Callable[[Any, Any], Any], other: object) -> object:
+        self._origin._operations += 1  # noqa: SLF001 - of this class
+        if self._origin._operations > _COMPARISONS_MAX:  # noqa: SLF001 - of this class
+            self.__index__()
+        if isinstance(other, _Number):
+            other = other._value if isinstance(other, Bound) else 1  # noqa: SLF001 - of this class
+        result = operation(self._value, other)
+        if abs(result) <= _HARMLESS_MAX:
+            return result
+        return Bound(result, self._origin)
+
+
+for _name in ("lt", "le", "gt", "ge", "add", "sub", "floordiv"):
+    setattr(Bound, f"__{_name}__", partialmethod(Bound._operate, getattr(operator, _name)))  # noqa: SLF001 - of this module
 
 
 def stand_in_for(value: int | str | bytes | UUID, now_ms: int) -> StandIn:
