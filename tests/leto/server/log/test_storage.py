@@ -8,9 +8,9 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from leto.kv import KeyValueMachine
-from leto.raft.actions import RestoreSnapshot, TakeSnapshot
+from leto.raft.actions import RestoreSnapshot, TakeSnapshot, Write
 from leto.raft.configuration import Configuration
-from leto.raft.entries import SnapshotMark
+from leto.raft.entries import Command, Entry, SnapshotMark
 from leto.raft.events import SnapshotRestored
 from leto.raft.types import EntryId, NodeId
 from leto.resp import OK, ErrorReply, encode_request
@@ -22,6 +22,7 @@ from leto.server.host.turn import Turn
 from leto.server.log.storage import Storage
 from leto.server.world import BytesReceived, DiskJob
 from leto.wal import Owner, Recovered, SyncFile, WriteAt, create_log
+from tests.support import programs
 
 SMALL = Limits(snapshot_chunk_bytes=2_000)
 
@@ -403,6 +404,19 @@ def test_clients_get_their_turn_however_long_a_chunk_of_a_snapshot_takes():
     assert not taking.work_at(50_000)  # the first chunk took so long
     assert taking.timers.deadline == 55_000
     assert taking.work_at(55_000)
+
+
+def test_a_replicated_class_encodes_one_chunk_per_turn_however_fast_the_log_grows():
+    app = programs.load("class App(Machine):\n    numbers: list[int] = list(range(20_000))")["App"]
+    taking = Alone(programs.started(app()), SMALL)
+    taking.storage.take_snapshot(TakeSnapshot(EntryId(1, 5)))
+    entry = Entry(id=EntryId(1, 1), payload=Command(bytes(100_000)))
+    taking.storage.write(Write(seq=1, entries=(entry,)))
+    before_bytes = taking.storage._snapshot.writer.size_bytes
+
+    taking.work_at(0)
+
+    assert SMALL.snapshot_chunk_bytes == taking.storage._snapshot.writer.size_bytes - before_bytes
 
 
 def test_a_large_piece_is_restored_over_several_turns():
