@@ -406,17 +406,38 @@ def test_clients_get_their_turn_however_long_a_chunk_of_a_snapshot_takes():
     assert taking.work_at(55_000)
 
 
+def snapshot_bytes_of_a_turn(machine, limits, log_bytes):
+    """Return how much of a snapshot one turn writes, after the log has grown by `log_bytes`."""
+    taking = Alone(machine, limits)
+    taking.storage.take_snapshot(TakeSnapshot(EntryId(1, 5)))
+    entry = Entry(id=EntryId(1, 1), payload=Command(bytes(log_bytes)))
+    taking.storage.write(Write(seq=1, entries=(entry,)))
+    taking.work_at(0)
+    return taking.storage._snapshot.writer.size_bytes
+
+
 def test_a_replicated_class_encodes_one_chunk_per_turn_however_fast_the_log_grows():
     app = programs.load("class App(Machine):\n    numbers: list[int] = list(range(20_000))")["App"]
-    taking = Alone(programs.started(app()), SMALL)
-    taking.storage.take_snapshot(TakeSnapshot(EntryId(1, 5)))
-    entry = Entry(id=EntryId(1, 1), payload=Command(bytes(100_000)))
-    taking.storage.write(Write(seq=1, entries=(entry,)))
-    before_bytes = taking.storage._snapshot.writer.size_bytes
 
-    taking.work_at(0)
+    written_bytes = snapshot_bytes_of_a_turn(programs.started(app()), SMALL, log_bytes=100_000)
 
-    assert SMALL.snapshot_chunk_bytes == taking.storage._snapshot.writer.size_bytes - before_bytes
+    assert SMALL.snapshot_chunk_bytes == written_bytes
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="large writes during a snapshot of collections with very short elements can make clients"
+    " wait about 100 ms; allow for that in their timeouts",
+    raises=AssertionError,
+)
+def test_a_snapshot_that_is_behind_the_log_encodes_few_short_elements_per_turn():
+    machine = KeyValueMachine()
+    for _ in range(100):
+        machine.apply((b"RPUSH", b"list", *[b"item"] * 1_000), 1)
+
+    written_bytes = snapshot_bytes_of_a_turn(machine, Limits(), log_bytes=1_000_000)
+
+    assert written_bytes // 8 <= 32_000  # elements with their lengths, which take up to 50 ms
 
 
 def test_a_large_piece_is_restored_over_several_turns():
