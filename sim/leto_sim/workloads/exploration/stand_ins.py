@@ -5,9 +5,10 @@ number is ordered and printed like 1, and has no arithmetic. So it cannot cause 
 large the number is. A `Bound` follows a large number further, for a limited number of operations.
 """
 
+import math
 import operator
-from collections.abc import Callable, Collection, Iterable, Mapping
-from functools import partialmethod
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from functools import partial, partialmethod
 from typing import Any, Final, NoReturn
 from uuid import UUID
 
@@ -17,6 +18,7 @@ _COMPARISONS_MAX: Final = 5_000  # more mean a loop such as `while done != count
 _HARMLESS_MAX: Final = 10**6  # as a count
 _UNARY: Final = "abs ceil float floor int invert neg pos round trunc"
 _BINARY: Final = "add and divmod floordiv lshift mod mul or pow rshift sub truediv xor"
+_OPERATIONS: Final = (*_UNARY.split(), *_BINARY.split(), *(f"r{each}" for each in _BINARY.split()))
 
 
 class _Calculated(BaseException):
@@ -127,16 +129,12 @@ class _Number(StandIn):
         raise _Calculated
 
 
-for _name in (*_UNARY.split(), *_BINARY.split(), *(f"r{each}" for each in _BINARY.split())):
-    if f"__{_name}__" not in vars(_Number):
-        setattr(_Number, f"__{_name}__", _Number._calculate)  # noqa: SLF001 - of this module
-
-
 class Bound(_Number):
     """A stand-in that shows whether a large number decides the length of a loop.
 
-    It is ordered like its number, and so takes the same branches. Its sums, differences and
-    quotients are ordinary numbers if they are small, and otherwise report to the same record.
+    It is ordered like its number, and so takes the same branches. The results of its arithmetic are
+    ordinary numbers if they are small, and otherwise report to the same record. A use that it
+    cannot follow, such as `int(bound)`, counts as a loop, because a hang is worse than a miss.
     """
 
     def __init__(self, number: int, origin: "Bound | None" = None) -> None:
@@ -145,24 +143,48 @@ class Bound(_Number):
         self._value, self._operations = number, 0
         self._origin: Bound = self if origin is None else origin
 
-    def __index__(self) -> NoReturn:  # noqa: PLE0305 - it raises
+    def _calculate(self, *_: object) -> NoReturn:
         self._origin.is_index = True
-        self._calculate()
+        super()._calculate()
 
-    def _operate(self, operation: Callable[[Any, Any], Any], other: object) -> object:
+    def _operate(self, name: str, *operands: object) -> object:
         self._origin._operations += 1  # noqa: SLF001 - of this class
-        if self._origin._operations > _COMPARISONS_MAX:  # noqa: SLF001 - of this class
-            self.__index__()
-        if isinstance(other, _Number):
-            other = other._value if isinstance(other, Bound) else 1  # noqa: SLF001 - of this class
-        result = operation(self._value, other)
+        is_repetition = name.endswith("mul") and isinstance(operands[0], Sequence)
+        if is_repetition or self._origin._operations > _COMPARISONS_MAX:  # noqa: SLF001 - of this class
+            self._calculate()
+        result = _FOLLOWED[name](self._value, *map(self._value_of, operands))
         if abs(result) <= _HARMLESS_MAX:
             return result
         return Bound(result, self._origin)
 
+    @staticmethod
+    def _value_of(operand: object) -> object:
+        if isinstance(operand, Bound):
+            return operand._value  # noqa: SLF001 - of this class
+        return 1 if isinstance(operand, _Number) else operand
 
-for _name in ("lt", "le", "gt", "ge", "add", "sub", "floordiv"):
-    setattr(Bound, f"__{_name}__", partialmethod(Bound._operate, getattr(operator, _name)))  # noqa: SLF001 - of this module
+
+def _reflected(operation: Callable[[Any, Any], Any], right: object, left: object) -> object:
+    return operation(left, right)
+
+
+_ARITHMETIC: Final = ("add", "sub", "mul", "truediv", "floordiv", "mod")
+_FOLLOWED: Final[Mapping[str, Callable[..., Any]]] = {
+    **{name: getattr(operator, name) for name in ("lt", "le", "gt", "ge", "abs", "neg", "pos")},
+    **{name: getattr(operator, name) for name in _ARITHMETIC},
+    **{f"r{name}": partial(_reflected, getattr(operator, name)) for name in _ARITHMETIC},
+    "round": round,
+    "ceil": math.ceil,
+    "floor": math.floor,
+    "trunc": math.trunc,
+}
+
+for _name in _OPERATIONS:
+    if f"__{_name}__" not in vars(_Number):
+        setattr(_Number, f"__{_name}__", _Number._calculate)  # noqa: SLF001 - of this module
+    setattr(Bound, f"__{_name}__", Bound._calculate)  # noqa: SLF001 - of this module
+for _name in _FOLLOWED:
+    setattr(Bound, f"__{_name}__", partialmethod(Bound._operate, _name))  # noqa: SLF001 - of this module
 
 
 def stand_in_for(value: int | str | bytes | UUID, now_ms: int) -> StandIn:
