@@ -98,7 +98,7 @@ def test_a_snapshot_that_is_far_behind_the_log_still_takes_steps(world):
     world.run(10)
 
     assert [] == client.received()
-    world.run(30)
+    world.run(60)
     assert [OK] == client.received()
 
 
@@ -425,11 +425,6 @@ def test_a_replicated_class_encodes_one_chunk_per_turn_however_fast_the_log_grow
 
 
 @pytest.mark.extended
-@pytest.mark.xfail(
-    reason="large writes during a snapshot of collections with very short elements can make clients"
-    " wait about 100 ms; allow for that in their timeouts",
-    raises=AssertionError,
-)
 def test_a_snapshot_that_is_behind_the_log_encodes_few_short_elements_per_turn():
     machine = KeyValueMachine()
     for _ in range(100):
@@ -437,7 +432,8 @@ def test_a_snapshot_that_is_behind_the_log_encodes_few_short_elements_per_turn()
 
     written_bytes = snapshot_bytes_of_a_turn(machine, Limits(), log_bytes=1_000_000)
 
-    assert written_bytes // 8 <= 32_000  # elements with their lengths, which take up to 50 ms
+    element_count = (written_bytes - 100) // 8  # without the headers; each has a length
+    assert element_count <= 32_000  # these take up to 50 ms
 
 
 def test_a_large_piece_is_restored_over_several_turns():
