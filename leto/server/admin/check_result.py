@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from leto.raft.configuration import Configuration
 
-DIGEST_STEP_INTERVAL_US: Final = 10_000  # between digest steps, which take about 2 ms each
+DIGEST_STEP_INTERVAL_US: Final = 10_000  # the pause between two digest steps
 _REPLY_TIMEOUT_US: Final = 3_000_000
 _STILL_RUNNING: Final = Simple("Comparing: `leto status` and INFO will show the result")
 

@@ -129,6 +129,39 @@ def test_a_difference_is_reported_although_another_node_times_out(world, cluster
 
 @pytest.mark.plain
 @pytest.mark.usefixtures("short_timeouts")
+def test_a_repaired_node_serves_again_although_another_node_times_out(world):
+    machines = leader, odd, *_, slow = world.cluster(5)
+    world.client(leader).execute("SET a right")
+    world.run(100)
+    content_of(odd).keyspace(0).put(b"a", b"wrong")
+    slow.holds_disk = True
+
+    world.client(leader).execute("RAFT COMPARE")
+    world.run_until(lambda: not odd.log.admission.is_state_usable)
+    world.run(2_000)
+
+    assert b"right" == world.client(odd).execute("GET a")
+    assert [None] * 5 == list(map(result_of, machines))
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("short_timeouts")
+def test_a_verdict_stands_if_its_node_times_out(world, cluster):
+    leader, odd, _ = cluster
+    content_of(odd).keyspace(0).put(b"a", b"wrong")
+    world.client(leader).execute("RAFT COMPARE")
+    world.run_until(lambda: not odd.log.admission.is_state_usable)
+
+    odd.holds_disk = True
+    world.run_until(lambda: any("no result" in log.event for log in leader.logs))
+    world.run(100)
+
+    assert world.client(odd).execute("GET a").message.startswith("LOADING")
+    assert "id2 differs: keys 0:a" == str(result_of(leader))
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("short_timeouts")
 def test_the_digests_of_large_data_may_take_longer_than_the_timeout(world, cluster):
     large = bytes(15 << 20)  # 15 steps in 150 ms, and as many to name the key
     for machine in cluster:
