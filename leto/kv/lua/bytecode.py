@@ -8,6 +8,9 @@ A function whose body never uses `...` is safe with any number of parameters. It
 arguments in the table `arg`, and Lua 5.1.5 checks the stack again before it creates that table
 (`adjust_varargs` in `ldo.c`).
 
+A function with a wide frame is safe only in a coroutine that has reserved slots for it.
+`prelude.lua` explains why.
+
 Only the compiler knows the parameters for certain, because comments and `self` hide them in the
 source. The format that it writes is that of `ldump.c`, with the machine's own sizes and byte order.
 """
@@ -15,7 +18,12 @@ source. The format that it writes is that of `ldump.c`, with the machine's own s
 from struct import Struct
 from typing import Final
 
+import attrs
+
+FRAME_SLOTS_MAX: Final = 250  # Lua's own limit
 _NAMED_PARAMETERS_MAX: Final = 3
+# The globals through which a script can load more code. Bytecode names each global that it reads.
+_LOADER_NAMES: Final = (b"load\0", b"loadstring\0", b"_G\0")
 
 _HEADER_BYTES: Final = 12
 _INT: Final = Struct("i")
@@ -29,22 +37,43 @@ _STRING_TAG: Final = 4
 _CONSTANT_BYTES: Final = {0: 0, 1: 1, 3: 8}  # by the tags of nil, booleans and numbers
 
 
+@attrs.frozen
+class _Signature:
+    parameter_count: int
+    uses_dots: bool
+    frame_slots: int
+
+
 def has_unsafe_vararg_function(code: bytes) -> bool:
     """Return whether any function uses `...` and has more than three named parameters."""
+    return any(
+        signature.uses_dots and signature.parameter_count > _NAMED_PARAMETERS_MAX
+        for signature in _read_signatures(code)
+    )
+
+
+def widest_frame_slots(code: bytes) -> int:
+    """Return the most stack slots that a function of this code, or one that it loads, can need."""
+    if any(_STRING_SIZE.pack(len(name)) + name in code for name in _LOADER_NAMES):
+        return FRAME_SLOTS_MAX
+    return max(signature.frame_slots for signature in _read_signatures(code))
+
+
+def _read_signatures(code: bytes) -> list[_Signature]:
     reader = _Reader(code)
+    signatures: list[_Signature] = []
     unread_counts = [1]  # for each level of nesting, the functions that are still to be read
     while True:
         if unread_counts[-1] > 0:
             unread_counts[-1] -= 1
-            if reader.read_is_unsafe():
-                return True
+            signatures.append(reader.read_signature())
             reader.skip_body()
             unread_counts.append(reader.read_count())  # the functions inside this one
             continue
         unread_counts.pop()
         if not unread_counts:
             assert reader.offset == len(code), "the bytecode has the format of Lua 5.1"
-            return False
+            return signatures
         reader.skip_debug_information()
 
 
@@ -55,12 +84,11 @@ class _Reader:
         self._code = code
         self.offset = _HEADER_BYTES
 
-    def read_is_unsafe(self) -> bool:
+    def read_signature(self) -> _Signature:
         self._skip_string()  # the name of the chunk
-        _, _, _, parameter_count, vararg_flags, _ = _SIGNATURE.unpack_from(self._code, self.offset)
+        _, _, _, parameter_count, flags, slots = _SIGNATURE.unpack_from(self._code, self.offset)
         self.offset += _SIGNATURE.size
-        uses_dots = vararg_flags and not vararg_flags & _NEEDS_ARG_FLAG
-        return bool(uses_dots and parameter_count > _NAMED_PARAMETERS_MAX)
+        return _Signature(parameter_count, bool(flags and not flags & _NEEDS_ARG_FLAG), slots)
 
     def skip_body(self) -> None:
         self._skip_array(_INSTRUCTION_BYTES)

@@ -8,9 +8,10 @@ from random import Random
 
 import pytest
 
-from leto.kv.lua import interpreter, lupa_loader
+from leto.kv.lua import bytecode, interpreter, lupa_loader
+from leto.kv.lua.compiler import compile_to_bytecode
 from leto.resp import ErrorReply
-from tests.leto.kv.lua.test_engines import FOUR, needs_jit
+from tests.leto.kv.lua.test_engines import ENGINE, FOUR, READER, needs_jit
 from tests.leto.kv.lua.test_sandbox import MIB, new_machine, write
 
 IN_LUAJIT = f"do local unused = {FOUR} end "
@@ -39,6 +40,15 @@ def run_with_loadstring(machine, script):
 
 def run_in_coroutine(machine, script):
     return run(machine, f"return coroutine.wrap(function() {script} end)()")
+
+
+def loader_in_coroutine(loader):
+    """Return a runner whose coroutine exists before `loader` has loaded the script."""
+    return lambda machine, script: run(
+        machine,
+        f"local text = ARGV[1] return coroutine.wrap(function() return {loader}() end)()",
+        script.encode(),
+    )
 
 
 def names(count):
@@ -71,6 +81,7 @@ LIMITS = {
 }
 LIMIT_ERROR = re.compile(r"too (many|deep|complex)|more than \d+|overflow|needs LuaJIT")
 RUNNERS = [run, run_as_function, run_with_loadstring, run_in_coroutine]
+NARROW_SLOTS = 40  # as in the prelude
 
 
 def returns_its_size(machine, rng, script, size):
@@ -114,8 +125,17 @@ def test_code_that_compiles_but_does_not_load_gets_an_error(runner):
 
 
 @pytest.mark.plain
-@pytest.mark.parametrize("runner", RUNNERS)
-@pytest.mark.parametrize("width", [80, 240])
+@pytest.mark.parametrize(
+    "runner, width",
+    [
+        *[(runner, width) for runner in RUNNERS for width in (80, 240)],
+        (run_in_coroutine, NARROW_SLOTS - 8),  # the widest that needs no reserve
+        (run_in_coroutine, NARROW_SLOTS - 7),
+        (loader_in_coroutine("loadstring(text)"), 240),
+        (loader_in_coroutine(f"load({READER})"), 240),
+        (loader_in_coroutine("_G['loads' .. 'tring'](text)"), 240),
+    ],
+)
 def test_a_collection_during_the_step_hook_leaves_room_for_a_wide_call(monkeypatch, runner, width):
     collectors, machine = [], new_machine()
 
@@ -134,7 +154,39 @@ def test_a_collection_during_the_step_hook_leaves_room_for_a_wide_call(monkeypat
         for i = 1, 40 do sum = sum + math.max({"abs(" * 9}i{")" * 9}, {numbers(width)}) end
         return sum"""
 
-    assert 40 * width == runner(machine, script)
+    assert sum(max(i, width) for i in range(1, 41)) == runner(machine, script)
+
+
+@pytest.mark.parametrize("name", ["prelude.lua", "guards.lua", "patterns.lua"])
+def test_the_functions_of_the_sandbox_need_no_reserved_slots(name):
+    source = lupa_loader.read_lua_file(name)
+    code = compile_to_bytecode(source, b"=sandbox", lupa_loader.LUA51_MODULE, 16 * MIB, None)
+
+    _file, *functions = bytecode._read_signatures(code)
+
+    assert max(function.frame_slots for function in functions) <= NARROW_SLOTS
+
+
+def test_a_coroutine_of_an_ordinary_script_needs_little_memory():
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)  # an eighth of the usual limit, which has room for 100,000
+    script = """
+        local kept, payload = {}, coroutine.yield
+        local function idle() payload() end
+        for i = 1, 12500 do kept[i] = coroutine.create(idle) coroutine.resume(kept[i]) end
+        return #kept"""
+
+    assert 12_500 == run(machine, script)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("prefix", ["", "local _ = loadstring"], ids=["narrow", "wide"])
+def test_coroutines_that_have_ended_need_no_memory(prefix):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = "local n = 0 for _ = 1, 5e4 do coroutine.wrap(function() n = n + 1 end)() end return n"
+
+    assert 50_000 == run(machine, f"{prefix} {script}")
 
 
 @in_both_engines
@@ -174,10 +226,11 @@ def test_calls_that_have_ended_do_not_count_as_nested(prefix):
     "step",
     [
         "kept[i] = coroutine.create(idle)",
+        "kept[i] = coroutine.create(idle, loadstring)",
         "kept[i] = coroutine.create(idle) coroutine.resume(kept[i], unpack({}, 1, 7000))",
         "kept[i] = coroutine.wrap(idle) kept[i]() kept[i](unpack({}, 1, 7000))",
     ],
-    ids=["new", "first arguments", "later arguments"],
+    ids=["new", "reserved slots", "first arguments", "later arguments"],
 )
 def test_coroutines_that_outgrow_the_memory_get_an_error(prefix, step):
     machine = new_machine()
@@ -208,6 +261,7 @@ def test_coroutines_may_nest_too_deeply_while_the_memory_is_full():
     machine = new_machine()
     machine.sandbox.set_free_memory(0)
     script = """
+        local _ = loadstring  -- so that the coroutines have the slots for their calls
         local chain, failure = {}
         local function grow_stack(depth) if depth > 0 then grow_stack(depth - 1) end end
         for i = 1, 210 do
@@ -255,6 +309,57 @@ def test_a_loop_is_stopped_although_the_step_hook_fails(monkeypatch, prefix, cat
     assert re.search("too (many steps|much memory)", run(machine, script).message)
 
 
+@pytest.mark.plain
+def test_coroutines_that_are_too_short_for_the_step_hook_are_stopped(monkeypatch):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 100_000)
+    script = """
+        local wrap = coroutine.wrap
+        local function split(n) if n > 0 then wrap(split)(n - 1) wrap(split)(n - 1) end end
+        split(16)"""
+
+    assert "too many steps" in run(new_machine(), script).message
+
+
+@pytest.mark.plain
+def test_a_caught_error_counts_only_its_instructions(monkeypatch):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 100_000)
+    machine = new_machine()
+    script = "for _ = 1, 3300 do pcall(error, 'x') end return 1"  # release 0.9 counts 27 steps each
+
+    assert [1] * 5 == [run(machine, script) for _ in range(5)]
+
+
+@pytest.mark.plain
+def test_errors_that_were_caught_before_a_pause_do_not_count(monkeypatch):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 50_000)
+    monkeypatch.setattr(interpreter, "_STEPS_BETWEEN_PAUSES", 10_000)
+    script = "for _ = 1, 100 do for _ = 1, 100 do pcall(error) end redis.call('GET', 'k') end"
+
+    assert run(new_machine(), script) is None
+
+
+@pytest.mark.plain
+def test_the_limit_on_collisions_applies_to_each_script(monkeypatch):
+    monkeypatch.setattr(interpreter, "_FREE_COLLISIONS", 0)
+    monkeypatch.setattr(interpreter, "_COLLISIONS_MAX", 10_000)
+    machine = new_machine()
+    similar = [b"x" * 97 + b"%02d" % number + b"x" for number in range(100)]  # 5,000 comparisons
+    script = f"for i = 1, #ARGV do redis.call('ECHO', ARGV[i]) end return {ENGINE}"
+
+    assert {b"Lua 5.1"} == {run(machine, script, *similar) for _ in range(5)}
+
+
+@in_both_engines
+def test_each_xpcall_may_call_its_handler_again(prefix):
+    script = """
+        local function handle(e) return e or error(1, 0) end
+        local sum = 0
+        for _ = 1, 500 do sum = sum + select(2, xpcall(error, handle)) end
+        return sum"""
+
+    assert 500 == run(new_machine(), prefix + script)
+
+
 @in_both_engines
 @pytest.mark.parametrize(
     "arguments, results",
@@ -263,17 +368,29 @@ def test_a_loop_is_stopped_although_the_step_hook_fails(monkeypatch, prefix, cat
         ("function() error(5, 0) end, function(e) return e + 1, 7 end", (None, 6)),
         ("error, function(e) return e or error('again', 0) end", (None, b"again")),
         ("error, error", (None, b"error in error handling")),
-        ("function() return ('x'):rep(2^30) end, type", (None, b"not enough memory")),
+        ("function() error('not enough memory', 0) end, type", (None, b"string")),
+        ("error, function() return ('x'):rep(2^30) end", (None, b"not enough memory")),
     ],
 )
 def test_xpcall_calls_its_handler_as_lua_does(prefix, arguments, results):
     assert results == run(new_machine(), f"{prefix} return {{xpcall({arguments})}}")
 
 
+# Keeps 10 MiB, of the 16 that a script gets on a full node.
+USE_MOST_MEMORY = (
+    "local ballast = {('x'):rep(2^20)} for i = 2, 10 do ballast[i] = ballast[1] .. i end"
+)
+
+
 @pytest.mark.parametrize("count", [0, 16, 17, 7_000])
 @pytest.mark.parametrize("start", ["coroutine.wrap(f)", "resumer(coroutine.create(f))"])
-def test_a_coroutine_receives_all_its_arguments(start, count):
-    script = f"""
+@pytest.mark.parametrize(
+    "prefix", ["", "local _ = loadstring", USE_MOST_MEMORY], ids=["narrow", "wide", "much memory"]
+)
+def test_a_coroutine_receives_all_its_arguments(prefix, start, count):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = f"""{prefix}
         local function resumer(thread)
           return function(...) return select(2, coroutine.resume(thread, ...)) end
         end
@@ -282,7 +399,34 @@ def test_a_coroutine_receives_all_its_arguments(start, count):
         local resume, values = {start}, {{nil, 5}}
         return {{resume(unpack(values, 1, {count})), resume(unpack(values, 1, {count}))}}"""
 
-    assert ((count, 5 if count else 0),) * 2 == run(new_machine(), script)
+    assert ((count, 5 if count else 0),) * 2 == run(machine, script)
+
+
+@pytest.mark.parametrize("prefix", ["", USE_MOST_MEMORY], ids=["little memory", "much memory"])
+def test_only_a_suspended_coroutine_can_be_resumed(prefix):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = """
+        local function refusal(thread) return select(2, coroutine.resume(thread, 1)) end
+        local outer
+        outer = coroutine.create(function()
+          return refusal(outer), coroutine.wrap(refusal)(outer)
+        end)
+        local _, running, normal = coroutine.resume(outer)
+        return {running, normal, refusal(outer)}"""
+
+    expected = [b"cannot resume %s coroutine" % state for state in (b"running", b"normal", b"dead")]
+    assert tuple(expected) == run(machine, prefix + script)
+
+
+def test_a_coroutine_cannot_use_the_reserve_for_its_arguments():
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = """
+        local function grow() for i = 11, 20 do ballast[i] = ballast[1] .. i end end
+        coroutine.wrap(grow)(unpack({}, 1, 100))"""
+
+    assert "too much memory" in run(machine, USE_MOST_MEMORY + script).message
 
 
 # Calls `cmsgpack.unpack` below `depth` frames. Its results need the room of 45 further frames.
@@ -336,6 +480,15 @@ def test_the_copies_of_a_string_are_limited(runner, code):
     assert "too much memory" in reply.message
 
 
+def test_the_limit_on_copied_strings_applies_to_each_call_and_result():
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)  # allows copies of 8 MiB
+    keyed = "local t = {[('x'):rep(2^19)] = 1}"
+
+    assert run(machine, f"{keyed} for _ = 1, 20 do cmsgpack.pack(t) end") is None
+    assert {()} == {run(machine, f"{keyed} return {{t}}")[0] for _ in range(20)}
+
+
 def described_functions(count):
     return f"""
         local text = ('x'):rep(2^20)
@@ -349,19 +502,27 @@ def test_the_descriptions_of_a_library_are_limited():
     assert "too many steps" in load(new_machine(), described_functions(200)).message
 
 
-@pytest.mark.extended
-@pytest.mark.xfail(
-    reason="the names and descriptions that a library generates for its functions, up to 160 MB for"
-    " each library, are not counted as the node's memory; let only trusted users load libraries",
-    raises=AssertionError,
-)
 def test_the_descriptions_of_a_library_count_as_memory():
     machine = new_machine()
     load(machine, described_functions(5))
 
     machine.script_counts()
-
     assert machine.sandbox.memory_bytes > 5 * MIB
+
+    load(machine, described_functions(1))
+    machine.script_counts()
+    assert machine.sandbox.memory_bytes < 2 * MIB
+
+
+@pytest.mark.plain
+def test_the_limit_on_descriptions_applies_to_each_library(monkeypatch):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 200_000)  # enough for one description
+    machine = new_machine()
+    for name in "abc":
+        code = described_functions(1).replace("function_name = i", f"function_name = '{name}'")
+        write(machine, b"FUNCTION", b"LOAD", f"#!lua name={name}\n{code}".encode())
+
+    assert 3 == machine.script_counts()["number_of_functions"]
 
 
 @pytest.mark.plain
