@@ -3,11 +3,11 @@
 import pytest
 
 from leto.server.settings import InvalidSettings
-from leto_adapters.commands import certs, database
+from leto_adapters.commands import certs, database, status
 from leto_adapters.database import Unavailable, start_node
 from leto_adapters.errors import Failed
 from leto_adapters.network.certificates import Tls
-from tests.leto_adapters.database.conftest import values
+from tests.leto_adapters.database.conftest import values, wait_for
 from tests.support.certificates import files_in
 from tests.support.database_processes import info_of, is_free
 
@@ -69,6 +69,23 @@ def test_a_node_that_had_a_secret_does_not_start_without_it(host, secret):
 
     assert is_free(host.directory, host.address)
     assert [7] == values(host.start().connect())
+
+
+def test_a_program_and_a_command_without_tls_are_told_that_the_host_has_it(
+    new_cluster, tls, capsys
+):
+    site = new_cluster(2)
+    site.start(0, peers=None, tls=tls).connect(0).execute(CREATE)
+    site.start(1)
+
+    def is_told():
+        with pytest.raises(Unavailable) as raised:
+            site.connect(1, cluster_timeout=0.2).execute("select * from sqlite_master")
+        return "(it uses TLS: start this node with tls= too)" in str(raised.value)
+
+    wait_for(is_told)
+    assert 1 == status.main([site.addresses[0]])
+    assert f"{site.addresses[0]} uses TLS: pass --tls" in capsys.readouterr().err
 
 
 def test_tls_is_added_to_a_running_node_and_is_then_remembered(host, tls, capsys, monkeypatch):

@@ -15,6 +15,7 @@ from leto.server.host.identity import NodeIdentity
 from leto.server.host.secret import AuthExchange
 from leto.server.host.tasks import Task, wait_for
 from leto.server.host.timers import Timer
+from leto.server.log.errors import TLS_ALERT, TLS_REQUIRED
 from leto.server.node_info import NodeInfo, parse_info
 from leto.server.world import ConnectionDialled, ConnectionId
 from leto.wire import FRAME_MAGIC
@@ -102,6 +103,9 @@ class Probe:
         if data.startswith(FRAME_MAGIC):  # a peer port starts with a Hello frame
             self.fail("that is a Raft port (-raftbind): use the member's client port (-listen)")
             return
+        if data == TLS_ALERT:
+            self._fail_without_tls()
+            return
         self._parser.feed(data)
         for reply in self._parser.take(1):  # only one request is outstanding at a time
             if self._auth_exchange is not None:
@@ -114,6 +118,9 @@ class Probe:
 
     def _continue_auth(self, exchange: AuthExchange, reply: Reply) -> None:
         """Send the next authentication request; at the end, send `INFO raft` or fail the probe."""
+        if reply == TLS_REQUIRED:  # which says nothing about the secret
+            self._fail_without_tls()
+            return
         try:
             self.send_request(*exchange.send(reply))
         except StopIteration as stop:
@@ -122,6 +129,10 @@ class Probe:
                 self.send_request(b"INFO", b"raft")
             else:
                 self.fail(stop.value)
+
+    def _fail_without_tls(self) -> None:
+        option = self._host.settings.wording.option("tls")
+        self.fail(f"it uses TLS: start this node with {option} too")
 
     def on_backlog(self, unsent_bytes: int) -> None:
         """Ignore backpressure, because a probe's requests are small."""

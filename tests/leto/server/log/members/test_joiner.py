@@ -5,7 +5,7 @@ import pytest
 from leto.raft.config import Config
 from leto.raft.configuration import MemberRole
 from leto.resp import OK, ErrorReply, encode_reply
-from leto.server.log.errors import TLS_REQUIRED
+from leto.server.log.errors import TLS_ALERT, TLS_REQUIRED
 from leto.server.log.members.probe import parse_probe_result
 from leto.server.world import DiskSpaceMeasured
 
@@ -153,6 +153,17 @@ def test_a_node_without_tls_is_told_what_it_lacks(world):
     assert joiner.stop.message.endswith(
         "uses TLS: start this node with -tls-cert, -tls-key and -tls-ca too"
     )
+
+
+@pytest.mark.parametrize("answer", [TLS_ALERT, encode_reply(TLS_REQUIRED, 2)])
+def test_a_node_with_a_secret_and_without_tls_is_told_what_it_lacks(world, answer):
+    joiner = world.machine(2, join=1, secret="s3cret")
+
+    _Talk(world, joiner).answer(answer)
+
+    (complaint,) = joiner.messages("cannot join yet, trying again")
+    assert str(complaint["reason"]).startswith("it uses TLS: start this node with -tls-cert")
+    assert joiner.stop is None
 
 
 def test_a_conversation_that_ends_or_stalls_is_begun_again(world):
