@@ -152,12 +152,14 @@ class ConfigurationForced:
         command: A command to append just before the forced configuration. It tells the state
             machine, before any later command, that entries may have been lost.
         lineage: The `lineage` of the forced configuration. If it is empty, the present one is kept.
+        learners: Those of the other survivors that become learners. The rest become voters.
     """
 
     request_id: RequestId
     survivors: tuple[NodeId, ...]
     command: bytes | None = None
     lineage: str = attrs.field(default="", repr=False)
+    learners: tuple[NodeId, ...] = attrs.field(default=(), repr=False)
 
 
 @attrs.define

@@ -38,7 +38,7 @@ def on_configuration_forced(state: State, event: ConfigurationForced) -> None:
         event.survivors,
         without_quorum_since(state),
     )
-    rejection = _check_survivors(state, survivors)
+    rejection = _check_survivors(state, survivors, event.learners)
     if isinstance(state.role, Candidate) and state.role.recovery is not None:
         _reject(state, request_id, Refusal.CHANGE_PENDING)  # another recovery is in progress
     elif leaderless_since is None:
@@ -55,6 +55,7 @@ def on_configuration_forced(state: State, event: ConfigurationForced) -> None:
                 leaderless_since=leaderless_since,
                 command=event.command,
                 lineage=event.lineage or state.configuration.lineage,
+                learners=event.learners,
             ),
         )
 
@@ -68,7 +69,7 @@ def force_if_all_voted(state: State, candidate: Candidate) -> None:
     state.trace(QuorumGivenUp, recovery.survivors)
     # The command comes first, so every log that has the configuration also has the command.
     payloads: list[Payload] = [] if recovery.command is None else [Command(recovery.command)]
-    configuration = _forced_configuration(state, recovery.survivors)
+    configuration = _forced_configuration(state, recovery)
     payloads.append(attrs.evolve(configuration, lineage=recovery.lineage))
     entries = tuple(
         Entry(EntryId(state.current_term, index), payload)
@@ -113,7 +114,9 @@ def without_quorum_since(state: State) -> Micros | None:
     return since if is_long_enough and state.now >= state.promised_until else None
 
 
-def _check_survivors(state: State, survivors: tuple[NodeId, ...]) -> Refusal | None:
+def _check_survivors(
+    state: State, survivors: tuple[NodeId, ...], learners: tuple[NodeId, ...]
+) -> Refusal | None:
     """Return why these survivors cannot form a cluster led by this node, or None if they can."""
     members = _known_survivors(state, survivors)
     if len(members) < len(set(survivors)):
@@ -122,19 +125,25 @@ def _check_survivors(state: State, survivors: tuple[NodeId, ...]) -> Refusal | N
         return Refusal.SPLIT_PENDING  # a splitting member may drop acknowledged entries
     if not Configuration(members).has_distinct_members:
         return Refusal.ALREADY_MEMBER  # a member and its replacement share a name or address
-    return Refusal.CANNOT_LEAD if state.node_id not in survivors else None
+    will_vote = state.node_id in survivors and state.node_id not in learners
+    return None if will_vote else Refusal.CANNOT_LEAD
 
 
-def _forced_configuration(state: State, survivors: tuple[NodeId, ...]) -> Configuration:
-    """Return a configuration in which every survivor is a voter.
+def _forced_configuration(state: State, recovery: Recovery) -> Configuration:
+    """Return a configuration in which every survivor is a voter, unless the request exempts it.
 
     That includes learners and outgoing voters, which may be the only nodes left. Splitting members
     stay in the configuration unchanged, because they may still need to learn that the split entry
     is committed.
     """
-    voters = [_as_voter(state, member) for member in _known_survivors(state, survivors)]
+    survivors = [
+        attrs.evolve(member, role=MemberRole.LEARNER)
+        if member.node_id in recovery.learners
+        else _as_voter(state, member)
+        for member in _known_survivors(state, recovery.survivors)
+    ]
     splitting = [m for m in state.configuration.members if m.role is MemberRole.SPLITTING]
-    return Configuration((*voters, *splitting), is_forced=True)
+    return Configuration((*survivors, *splitting), is_forced=True)
 
 
 def _known_survivors(state: State, survivors: tuple[NodeId, ...]) -> tuple[Member, ...]:

@@ -84,6 +84,7 @@ class Recovery:
     leaderless_since: Micros  # when the candidate lost its leader
     command: bytes | None = None  # precedes the forced configuration
     lineage: str = ""  # that of the forced configuration
+    learners: tuple[NodeId, ...] = ()  # the survivors that have no vote in that configuration
 
 
 @attrs.define(kw_only=True)

@@ -19,6 +19,8 @@ from leto.wal import LOG_READ_BYTES, PREALLOCATE_BYTES, SEGMENT_BYTES, SNAPSHOT_
 PRIORITY_MAX: Final = 100
 """The highest election priority that a node can be given."""
 
+VISITOR_PRIORITY: Final = 0  # a higher one would delay the elections of the voters
+
 NAME_LENGTH_MAX = 64
 CLIENT_PORT: Final = 5379
 PEER_PORT: Final = 15379
@@ -387,6 +389,12 @@ class Settings:
         if self.announce is None:
             return None
         return _parse_flag_address("-announce", self.announce, self.listen_address.port)
+
+
+def is_job(settings: Settings) -> bool:
+    """Return whether a node asks for the mark of a visitor even while it runs."""
+    has_mark = settings.role is MemberRole.LEARNER and settings.priority == VISITOR_PRIORITY
+    return settings.has_visitors and has_mark
 
 
 def is_valid_name(text: str) -> bool:

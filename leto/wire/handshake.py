@@ -63,6 +63,8 @@ class Hello:
             `leto.server.program.calls`.
         process_id: A random number that tells apart two processes which were started from copies
             of one directory. It is 0 before version 1.5.
+        is_job: Whether the sender is a job of the replicated database, which must not get a vote.
+            Other nodes omit it, and releases before 0.10 ignore it.
         major: The sender's major protocol version.
         minor: The sender's minor protocol version.
     """
@@ -80,6 +82,7 @@ class Hello:
     announced: str = ""
     program_version: int = 0
     process_id: int = 0
+    is_job: bool = attrs.field(default=False, repr=False)
     major: int = WIRE_MAJOR
     minor: int = WIRE_MINOR
 
@@ -220,6 +223,7 @@ def put_hello(hello: Hello) -> Parts:
         *text_parts(hello.announced),
         U32.pack(hello.program_version),
         U64.pack(hello.process_id),
+        b"\x01" if hello.is_job else b"",  # a later field needs this one in every `Hello`
     ]
 
 
@@ -245,6 +249,7 @@ def read_hello(reader: Reader) -> Hello:
         announced=_read_short_text(reader) if reader.remaining else "",
         program_version=reader.number(U32) if reader.remaining else 0,
         process_id=reader.number(U64) if reader.remaining else 0,
+        is_job=reader.optional_flag(),
     )
 
 

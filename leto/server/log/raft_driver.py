@@ -175,14 +175,14 @@ class RaftDriver:
     def force_configuration(
         self,
         survivors: tuple[NodeId, ...],
+        learners: tuple[NodeId, ...],
         command: bytes | None,
         lineage: str,
         on_outcome: OutcomeCallback,
     ) -> None:
         """Force a configuration of only the `survivors` after a lost quorum, behind `command`."""
-        self.events.append(
-            ConfigurationForced(self._register_callback(on_outcome), survivors, command, lineage)
-        )
+        request_id = self._register_callback(on_outcome)
+        self.events.append(ConfigurationForced(request_id, survivors, command, lineage, learners))
 
     def request_snapshot(self, on_outcome: OutcomeCallback, *, needs_content: bool = False) -> None:
         """Request a snapshot now. With `needs_content`, a checkpoint is not enough."""

@@ -77,8 +77,9 @@ class ForcedRecoveryChecker(Checker):
         """Check a forced configuration, and record the recovery unless it is obsolete.
 
         The configuration must match an operator's request; a request without `survivors` matches
-        any. Its voters must not be a quorum of `old_configuration`. Each of them must have voted
-        for this node, and must have no newer log on its disk (`durable_states`).
+        any. Its voters must not be a quorum of `old_configuration`. Each of them, and each learner
+        that was requested, must have voted for this node, and must have no newer log on its disk
+        (`durable_states`).
 
         Return false if a recovery in the same or a later term was recorded before.
         """
@@ -89,7 +90,7 @@ class ForcedRecoveryChecker(Checker):
         matching_ids = [
             request_id
             for request_id, request in requests.items()
-            if sorted(request.survivors) in ([], voters)
+            if not request.survivors or sorted({*request.survivors} - {*request.learners}) == voters
         ]
         if not matching_ids:
             requested = [request.survivors for request in requests.values()]
@@ -98,7 +99,8 @@ class ForcedRecoveryChecker(Checker):
                 node,
                 f"forces a recovery with the voters {voters}, but the operator requested {requested}",
             )
-        if requests[matching_ids[0]].survivors:
+        request = requests[matching_ids[0]]
+        if request.survivors:
             del requests[matching_ids[0]]
         if has_quorum(old_configuration, frozenset(voters).__contains__):
             raise node_violation(
@@ -108,7 +110,7 @@ class ForcedRecoveryChecker(Checker):
             )
         term = recovery.entry.term
         electors = self._elections.voters_of(term, node.node_id)
-        for survivor in voters:
+        for survivor in sorted(request.survivors) or voters:
             if survivor not in electors:
                 raise node_violation(
                     SURVIVORS_LOSE_NOTHING,

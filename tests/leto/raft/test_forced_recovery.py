@@ -11,9 +11,11 @@ from leto.raft.types import BEFORE_LOG, EntryId, NodeId
 from tests.support.hosts import Host, append
 
 
-def force(host, *survivors):
+def force(host, *survivors, learners=()):
     return host.execute(
-        lambda request_id: ConfigurationForced(request_id, tuple(map(NodeId, survivors)))
+        lambda request_id: ConfigurationForced(
+            request_id, tuple(map(NodeId, survivors)), learners=learners
+        )
     )
 
 
@@ -191,6 +193,23 @@ def test_who_has_lost_its_vote_has_it_again(cluster, make, away):
     vote(survivor, 4)
 
     assert attrs.evolve(make.configuration(4, 5), is_forced=True) == survivor.status.configuration
+
+
+def test_a_survivor_that_is_to_be_a_learner_must_consent_and_gets_no_vote(survivor):
+    force(survivor, 4, 5, learners=(4,))
+    survivor.work_all()
+    assert not survivor.status.configuration.is_forced
+
+    vote(survivor, 4)
+
+    roles = [member.role for member in survivor.status.configuration.members]
+    assert [MemberRole.LEARNER, MemberRole.VOTER] == roles
+
+
+def test_the_node_that_leads_a_recovery_cannot_be_a_learner(survivor):
+    request = force(survivor, 4, 5, learners=(5,))
+
+    assert {request: Refused(Refusal.CANNOT_LEAD)} == survivor.answers
 
 
 @pytest.fixture

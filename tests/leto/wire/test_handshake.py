@@ -33,6 +33,7 @@ OURS = Hello(
 )
 THEIRS = attrs.evolve(OURS, node_id=NodeId(2), name="id2", peer_address="10.0.0.2:15379")
 BLANK = attrs.evolve(THEIRS, cluster_id=NO_CLUSTER, blank=True)
+JOB = attrs.evolve(THEIRS, is_job=True)
 
 
 def frame_of(word):
@@ -45,6 +46,7 @@ def frame_of(word):
     [
         OURS,
         BLANK,
+        JOB,
         Ping(),
         Ping(unix_ms=1, term=2, stamp_us=3),
         Goodbye(GoodbyeCode.REMOVED, "you are not a member any more"),
@@ -58,9 +60,9 @@ def test_word_survives_a_round_trip(word):
 
 
 def test_fields_of_a_newer_minor_version_are_ignored():
-    frame = frame_of(OURS)
+    frame = frame_of(JOB)  # it has every field
 
-    assert OURS == decode(Frame(frame.type, frame.body + b"more"))
+    assert JOB == decode(Frame(frame.type, frame.body + b"more"))
 
 
 def test_unknown_code_of_a_goodbye_is_other():

@@ -476,6 +476,17 @@ def test_survivors_are_no_quorum_and_have_voted(cluster, survivors, property_nam
         cluster.orders(one, **forced(*survivors))
 
 
+def test_a_survivor_that_stays_a_learner_has_voted_too(cluster):
+    one = cluster.nodes[0]
+    cluster.votes(one, 2, one)
+    one.status.role = CANDIDATE
+    order = ConfigurationForced(1, (NodeId(1), NodeId(9)), learners=(NodeId(9),))
+    cluster.checkers.on_request(one, order)
+
+    with violates(recovery.SURVIVORS_LOSE_NOTHING):
+        cluster.orders(one, **forced(1))
+
+
 def test_nothing_is_forced_by_a_node_that_has_a_leader(cluster):
     one, two, _ = cluster.nodes
     one.status.leader = two.node_id

@@ -16,7 +16,8 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, NoReturn
 
-from leto.server.log.cluster_view import VISITOR_PRIORITY, is_marked_as_visitor
+from leto.server.log.cluster_view import is_marked_as_visitor
+from leto.server.settings import VISITOR_PRIORITY
 from leto_adapters.database.node.own_member import (
     EXIT_TIMEOUT_S,
     POLL_S,
@@ -71,7 +72,7 @@ class JobRole:
             self._is_committed.set()
             await self._member.catch_up()
             self._record_arrival()
-            # A forced recovery makes every survivor a voter.
+            # An operator can give it a vote, and so can a forced recovery that needs its log.
             while self._is_marked:  # noqa: ASYNC110 - the node has no event for this
                 await asyncio.sleep(PROMOTION_POLL_S)
             self._is_committed.clear()

@@ -26,7 +26,8 @@ from leto.raft.configuration import Configuration, Member, MemberRole
 from leto.resp import Reply, Request
 from leto.server.addresses import parse_address
 from leto.server.log import errors
-from leto.server.log.cluster_view import VISITOR_PRIORITY, is_marked_as_visitor
+from leto.server.log.cluster_view import is_marked_as_visitor
+from leto.server.settings import VISITOR_PRIORITY
 from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.database.node.own_member import (
