@@ -299,27 +299,31 @@ async def test_what_happens_in_one_round_is_handled_in_one_turn(tmp_path):
 
 
 async def test_deadline_may_move_in_both_directions(tmp_path):
-    deadlines = iter([60_000_000, 20_000, 40_000])
+    waits_us, moves, deadlines, ticks = iter([HOUR_US, 20_000, 40_000]), [], [], []
 
     def answer(event):
-        if not isinstance(event, StopRequested):
-            after = next(deadlines, None)
-            script.deadline = None if after is None else script.times[0][0] + after
+        now = script.times[-1][0]
+        if isinstance(event, Started | ConnectionAccepted):
+            script.deadline = now + next(waits_us)
+            moves.append(now)
+            deadlines.append(script.deadline)
+        elif isinstance(event, ClockTicked):
+            ticks.append(now)
+            if now >= deadlines[-1]:
+                script.deadline = None
         return []
 
     script = Script(answer)
     async with running(script, tmp_path) as node:
         await script.next(Started)
         async with node.client(), node.client():
-            await script.next(ClockTicked)
+            await script.until(lambda: len(moves) == 3 and script.deadline is None)
 
-    ticks = [
-        at - script.times[0][0]
-        for event, (at, _) in zip(script.events, script.times, strict=True)
-        if isinstance(event, ClockTicked)
-    ]
-    assert 1 == len(ticks)
-    assert 40_000 <= ticks[0] < 1_000_000
+    # On a busy machine, the second deadline may pass before it is postponed.
+    is_postponed = moves[2] < deadlines[1]
+    assert len(ticks) <= (1 if is_postponed else 2)
+    assert deadlines[1] <= ticks[0]
+    assert deadlines[2] <= ticks[-1]
 
 
 @pytest.mark.plain
