@@ -29,7 +29,9 @@ from leto_sim.api.machine_check.own_strategies import fixed_slots
 from leto_sim.api.machine_check.scripts import Scripts
 from leto_sim.reports.notices import collectors
 from leto_sim.workloads.classes import ClassAdapter
-from leto_sim.workloads.exploration.workload import forget_scripts
+from leto_sim.workloads.exploration.scratch import Scratch
+from leto_sim.workloads.exploration.workload import add_explored_calls, forget_scripts
+from leto_sim.workloads.tally import Tally
 from tests.support.seats import Seats
 
 QUICK = {"seeds": [], "examples": 20}
@@ -258,6 +260,34 @@ def test_a_script_advances_the_time_only_on_request(advances_time, expected_ms):
 def test_time_cannot_advance_without_generated_calls(start):
     with pytest.raises(ValueError, match="advances_time needs generated calls"):
         start()
+
+
+# --- cost ---
+
+
+@pytest.mark.extended
+def test_many_seeds_share_a_few_short_explorations(monkeypatch):
+    calls, apply = [], Scratch.apply
+    monkeypatch.setattr(Scratch, "apply", lambda self, call: calls.append(1) or apply(self, call))
+
+    def count_calls(seeds):
+        for seed in seeds:
+            add_explored_calls(Seats, [], seed, Tally(Seats), advances_time=False)
+        return len(calls)
+
+    assert count_calls([0]) < 500  # the shortest run takes as long as about 400
+    assert count_calls(range(3)) == count_calls(range(30))
+
+
+@pytest.mark.extended
+def test_a_written_script_may_be_longer_than_the_generated_ones_of_an_example():
+    state = type("Steps", (ClusterStateMachine,), {"machine": Orders})()
+
+    state.propose_script([CALLS.open(), CALLS.drop(Latest("open()['id']"))] * 60)
+
+    assert 120 == len(state.acknowledged)
+    assert {} == state.cluster.leader.machine.payments
+    state.teardown()
 
 
 # --- what stays as the user has chosen it ---
