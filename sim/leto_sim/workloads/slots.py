@@ -19,6 +19,7 @@ from leto.replicated.stored.structure import field_names, is_record_class
 # ruff: noqa: ANN401 - values of any type
 
 Path: TypeAlias = tuple[str | int, ...]
+_WITHOUT_PARTS: Final = frozenset({int, str, bytes, bool, float})
 _NAME: Final = re.compile(r"[A-Za-z_]{2,}")
 
 
@@ -59,6 +60,8 @@ def slots_of(arguments: Mapping[str, object]) -> Iterator[Slot]:
 
 def _with_parts(slot: Slot) -> Iterator[Slot]:
     yield slot
+    if type(slot.value) in _WITHOUT_PARTS:  # the usual case
+        return
     has_equal_items = isinstance(slot.value, list | deque | set | frozenset)
     for key, part in _parts_of(slot.value).items():
         role = (*slot.role, 0 if has_equal_items else key)

@@ -10,24 +10,25 @@ store it, as in a log of requests, if the number of the first run is too large t
 
 A slot recognizes times in the near future once the command has compared it with `now_ms`.
 
-For both, a last run takes the branches of a large number, which must not bound a loop there.
+That is only evidence from a few calls. What prevents a hang is the guard of each step; see
+`large_numbers`.
 """
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
-from leto_sim.workloads.exploration.scratch import CannotCopy, Scratch
+from leto_sim.workloads.exploration.scratch import Scratch
 from leto_sim.workloads.exploration.sources import FUTURE, Choice, Sources
 from leto_sim.workloads.exploration.stand_ins import (
-    Bound,
     StandIn,
     find_stand_ins,
     run_with_stand_ins,
     stand_in_for,
 )
-from leto_sim.workloads.plain_objects import PlainObject
+from leto_sim.workloads.large_numbers import MayLoop
 from leto_sim.workloads.slots import InvalidArgument, Path, with_value
-from leto_sim.workloads.time_steps import HOUR_MS
+from leto_sim.workloads.twins import CannotCopy
 
 _UNKNOWN: Final = -0x5EED
 _SIZE_MAX: Final = 10**8  # a machine that works with larger sizes hangs in any test
@@ -48,7 +49,6 @@ class DryRuns:
         self._sources = sources
         self._calculated = set[tuple[str, Path]]()  # commands and roles
         self._stored = set[tuple[str, Path]]()
-        self._loop_bounds = set[tuple[str, Path]]()
 
     def could_recognize(self, choice: Choice, number: int) -> bool:
         """Return whether a dry run with this number could show that a slot recognizes its place."""
@@ -66,28 +66,15 @@ class DryRuns:
             for candidate, stand_in in zip(candidates, stand_ins, strict=True):
                 choice = candidate.choice
                 if stand_in.has_met_now and not stand_in.is_index:
-                    self._examine_time(scratch, arguments, candidates, candidate)
+                    self._sources.recognize(choice._replace(source=FUTURE))
                 if not stand_in.has_met_equal or choice.source == FUTURE:
                     continue
                 if choice.cls is not int or self._is_no_size(
                     scratch, arguments, candidates, candidate
                 ):
                     self._sources.recognize(choice)
-        except (CannotCopy, InvalidArgument):
+        except (CannotCopy, InvalidArgument, MayLoop):
             pass  # without evidence, the slots keep their small numbers
-
-    def _examine_time(
-        self,
-        scratch: Scratch,
-        arguments: Mapping[str, Any],
-        candidates: Sequence[Candidate],
-        examined: Candidate,
-    ) -> None:
-        future = examined.choice._replace(source=FUTURE)
-        if not self._sources.is_recognized(future) and not self._may_bound_a_loop(
-            scratch, arguments, candidates, examined._replace(value=scratch.now_ms + HOUR_MS)
-        ):
-            self._sources.recognize(future)
 
     def _is_no_size(
         self,
@@ -100,43 +87,24 @@ class DryRuns:
             each._replace(value=_UNKNOWN) if each is examined else each for each in candidates
         ]
         _, is_complete = self._run(scratch, arguments, changed)
-        if not is_complete or not self.could_recognize(examined.choice, examined.value):
-            return False
-        large = examined._replace(value=_SIZE_MAX)
-        return not self._may_bound_a_loop(scratch, arguments, candidates, large)
-
-    def _may_bound_a_loop(
-        self,
-        scratch: Scratch,
-        arguments: Mapping[str, Any],
-        candidates: Sequence[Candidate],
-        large: Candidate,
-    ) -> bool:
-        if (slot := (large.choice.command, large.choice.role)) in self._loop_bounds:
-            return True
-        bound = Bound(large.value)
-        stand_ins = [
-            bound if each.path == large.path else stand_in_for(each.value, scratch.now_ms)
-            for each in candidates
-        ]
-        _run_on_copy(scratch, arguments, candidates, stand_ins)
-        if bound.is_index:
-            self._loop_bounds.add(slot)
-        return any(each.is_index for each in stand_ins)  # `range(start, end)` stops at `start`
+        return is_complete and self.could_recognize(examined.choice, examined.value)
 
     def _run(
         self, scratch: Scratch, arguments: Mapping[str, Any], candidates: Sequence[Candidate]
     ) -> tuple[Sequence[StandIn], bool]:
         """Return the stand-ins after a run, and whether none of them has ended it early."""
         stand_ins = [stand_in_for(each.value, scratch.now_ms) for each in candidates]
-        outcome, twin = _run_on_copy(scratch, arguments, candidates, stand_ins)
+        for candidate, stand_in in zip(candidates, stand_ins, strict=True):
+            arguments = with_value(arguments, candidate.path, stand_in, validates=False)
+        call = partial(scratch.dry_run, candidates[0].choice.command, arguments)
+        outcome = run_with_stand_ins(call, stand_ins)
         unrecognized = [  # a command may store an id that it has found, and calculate with it
             ((choice.command, choice.role), stand_in)
             for (_, choice, _), stand_in in zip(candidates, stand_ins, strict=True)
             if choice.cls is int and (stand_in.is_index or not stand_in.has_met_equal)
         ]
         may_have_stored = unrecognized and not isinstance(outcome, Exception)
-        stored = find_stand_ins(twin.fields) if may_have_stored else []
+        stored = find_stand_ins(scratch.places.twin.fields) if may_have_stored else []
         for slot, stand_in in unrecognized:
             if stand_in.is_calculated:
                 self._calculated.add(slot)
@@ -144,16 +112,3 @@ class DryRuns:
                 self._stored.add(slot)
         has_missed_an_int = isinstance(outcome, TypeError | AttributeError)
         return stand_ins, not (has_missed_an_int or any(each.is_calculated for each in stand_ins))
-
-
-def _run_on_copy(
-    scratch: Scratch,
-    arguments: Mapping[str, Any],
-    candidates: Sequence[Candidate],
-    stand_ins: Sequence[StandIn],
-) -> tuple[object, PlainObject]:
-    """Return the outcome of a call with a stand-in for each candidate, and the copy after it."""
-    for candidate, stand_in in zip(candidates, stand_ins, strict=True):
-        arguments = with_value(arguments, candidate.path, stand_in, validates=False)
-    call, twin = scratch.prepare_dry_run(candidates[0].choice.command, dict(arguments))
-    return run_with_stand_ins(call, stand_ins), twin

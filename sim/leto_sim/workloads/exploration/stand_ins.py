@@ -2,23 +2,20 @@
 
 Each is equal to its value and has its hash, so that the command can look it up. The stand-in for a
 number is ordered and printed like 1, and has no arithmetic. So it cannot cause much work, however
-large the number is. A `Bound` follows a large number further, for a limited number of operations.
+large the number is.
 """
 
-import math
 import operator
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from functools import partial, partialmethod
+from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import partialmethod
 from typing import Any, Final, NoReturn
 from uuid import UUID
 
 from leto_sim.workloads.slots import record_fields
 
 _COMPARISONS_MAX: Final = 5_000  # more mean a loop such as `while done != count`
-_HARMLESS_MAX: Final = 10**6  # as a count
 _UNARY: Final = "abs ceil float floor int invert neg pos round trunc"
 _BINARY: Final = "add and divmod floordiv lshift mod mul or pow rshift sub truediv xor"
-_OPERATIONS: Final = (*_UNARY.split(), *_BINARY.split(), *(f"r{each}" for each in _BINARY.split()))
 
 
 class _Calculated(BaseException):
@@ -32,7 +29,7 @@ class StandIn:
         has_met_equal: Whether it was found equal to something.
         has_met_now: Whether it was compared with the time, or the time was subtracted from it.
         is_calculated: Whether the command has tried to calculate with it.
-        is_index: Whether it has tried to use it as a count, a position or the end of a loop.
+        is_index: Whether it has tried to use it as a count or a position, as `range` does.
     """
 
     has_met_equal = has_met_now = is_calculated = is_index = False
@@ -129,62 +126,9 @@ class _Number(StandIn):
         raise _Calculated
 
 
-class Bound(_Number):
-    """A stand-in that shows whether a large number decides the length of a loop.
-
-    It is ordered like its number, and so takes the same branches. The results of its arithmetic are
-    ordinary numbers if they are small, and otherwise report to the same record. A use that it
-    cannot follow, such as `int(bound)`, counts as a loop, because a hang is worse than a miss.
-    """
-
-    def __init__(self, number: int, origin: "Bound | None" = None) -> None:
-        super().__init__(number, now_ms=0)
-        self.retire()  # it equals nothing
-        self._value, self._operations = number, 0
-        self._origin: Bound = self if origin is None else origin
-
-    def _calculate(self, *_: object) -> NoReturn:
-        self._origin.is_index = True
-        super()._calculate()
-
-    def _operate(self, name: str, *operands: object) -> object:
-        self._origin._operations += 1  # noqa: SLF001 - of this class
-        is_repetition = name.endswith("mul") and isinstance(operands[0], Sequence)
-        if is_repetition or self._origin._operations > _COMPARISONS_MAX:  # noqa: SLF001 - of this class
-            self._calculate()
-        result = _FOLLOWED[name](self._value, *map(self._value_of, operands))
-        if abs(result) <= _HARMLESS_MAX:
-            return result
-        return Bound(result, self._origin)
-
-    @staticmethod
-    def _value_of(operand: object) -> object:
-        if isinstance(operand, Bound):
-            return operand._value  # noqa: SLF001 - of this class
-        return 1 if isinstance(operand, _Number) else operand
-
-
-def _reflected(operation: Callable[[Any, Any], Any], right: object, left: object) -> object:
-    return operation(left, right)
-
-
-_ARITHMETIC: Final = ("add", "sub", "mul", "truediv", "floordiv", "mod")
-_FOLLOWED: Final[Mapping[str, Callable[..., Any]]] = {
-    **{name: getattr(operator, name) for name in ("lt", "le", "gt", "ge", "abs", "neg", "pos")},
-    **{name: getattr(operator, name) for name in _ARITHMETIC},
-    **{f"r{name}": partial(_reflected, getattr(operator, name)) for name in _ARITHMETIC},
-    "round": round,
-    "ceil": math.ceil,
-    "floor": math.floor,
-    "trunc": math.trunc,
-}
-
-for _name in _OPERATIONS:
+for _name in (*_UNARY.split(), *_BINARY.split(), *(f"r{each}" for each in _BINARY.split())):
     if f"__{_name}__" not in vars(_Number):
         setattr(_Number, f"__{_name}__", _Number._calculate)  # noqa: SLF001 - of this module
-    setattr(Bound, f"__{_name}__", Bound._calculate)  # noqa: SLF001 - of this module
-for _name in _FOLLOWED:
-    setattr(Bound, f"__{_name}__", partialmethod(Bound._operate, _name))  # noqa: SLF001 - of this module
 
 
 def stand_in_for(value: int | str | bytes | UUID, now_ms: int) -> StandIn:
