@@ -1,19 +1,22 @@
 """The resident memory that a key of each type takes in a node, beside redis-server.
 
 Keys have 12 bytes, strings 100 bytes, and fields, values and members 16 bytes. A row is the growth
-of the process while its keys are added. Before the first row, the node's cache of the log and its
-table of keys are filled, so that their fixed sizes count towards no row.
+of the process while its keys are added. Each row has a new process, because it would otherwise
+reuse memory that an earlier row has freed. The node's cache of the log and its table of keys are
+filled first, so that their fixed sizes do not count.
 """
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import attrs
 
 from benchmarks.support.client import Client, number
-from benchmarks.support.cluster import one_node, redis_server, scratch_directory
+from benchmarks.support.cluster import Node, RedisServer, one_node, redis_server, scratch_directory
 from benchmarks.support.processes import Program
 from benchmarks.support.report import (
     REDIS,
@@ -79,7 +82,7 @@ class Memory:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """Return a table with a row for each shape, and the nodes' sizes before the first row."""
+        """Return a table with a row for each shape, and the nodes' sizes before the keys."""
         first_name, first = next(iter(self.servers.items()))
         columns = [server.bytes_per_key for server in self.servers.values()]
         rows = [
@@ -99,31 +102,35 @@ def measure(
     parent: Path | None, *, element_count: int, installations: Mapping[str, Path | None]
 ) -> Memory:
     """Write about `element_count` elements of each shape to a node of each Leto, and to Redis."""
-    servers: dict[str, ServerMemory] = {}
-    for name, leto in installations.items():
-        with scratch_directory(parent) as scratch, one_node(scratch, leto) as node:
-            servers[name] = _measure_server(node.program, node.port, element_count)
-    with scratch_directory(parent) as scratch, redis_server(scratch, syncs=False) as redis:
-        servers[REDIS] = _measure_server(redis.program, redis.port, element_count)
+    servers = {
+        name: _measure_server(partial(one_node, leto=leto), parent, element_count)
+        for name, leto in installations.items()
+    }
+    servers[REDIS] = _measure_server(partial(redis_server, syncs=False), parent, element_count)
     return Memory(servers=servers)
 
 
-def _measure_server(server: Program, port: int, element_count: int) -> ServerMemory:
-    """Warm up an empty server, and then add the keys of one shape after the other."""
+def _measure_server(
+    start: Callable[[Path], AbstractContextManager[Node | RedisServer]],
+    parent: Path | None,
+    element_count: int,
+) -> ServerMemory:
+    """For each shape, start a server in a new directory, warm it up, and add the keys."""
     shapes = [Shape("string", 1)]
     shapes += [Shape(type_name, count) for type_name in _COMMANDS for count in _ELEMENT_COUNTS]
     shapes += [Shape("string", 1, has_ttl=True), Shape("hash", 3, has_ttl=True)]
-    empty_bytes = server.memory_bytes()
-    _warm_up(port)
-    warm_bytes = server.memory_bytes()
     resident: dict[str, int] = {}
     counted: dict[str, int] = {}
-    keys = range(0)
+    empty_bytes = warm_bytes = 0  # about the same in each process
     for shape in shapes:
-        keys = range(keys.stop, keys.stop + max(element_count // shape.element_count, 1))
-        counted_bytes_before = _read_counted_bytes(port)
-        resident[str(shape)] = _measure_bytes_per_key(server, port, shape, keys)
-        counted[str(shape)] = (_read_counted_bytes(port) - counted_bytes_before) // len(keys)
+        keys = range(max(element_count // shape.element_count, 1))
+        with scratch_directory(parent) as scratch, start(scratch) as server:
+            program, port = server.program, server.port
+            empty_bytes = program.memory_bytes()
+            _warm_up(port)
+            warm_bytes, counted_bytes_before = program.memory_bytes(), _read_counted_bytes(port)
+            resident[str(shape)] = _measure_bytes_per_key(program, port, shape, keys)
+            counted[str(shape)] = (_read_counted_bytes(port) - counted_bytes_before) // len(keys)
     return ServerMemory(
         empty_bytes=empty_bytes,
         warm_bytes=warm_bytes,
