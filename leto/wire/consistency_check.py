@@ -22,7 +22,7 @@ class Subject(IntEnum):
     KEYS = 2
     CONTENT_REQUEST = 3  # requests one chunk of the data
     CONTENT = 4  # one chunk; empty after the last one
-    RESULT = 5  # the result of the check, sent by the leader; empty to withdraw the last one
+    RESULT = 5  # the result of the check, sent by the leader; index 1 withdraws the last one
 
 
 @attrs.frozen

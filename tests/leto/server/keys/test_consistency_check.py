@@ -6,7 +6,10 @@ import pytest
 from leto.raft.actions import RoleName
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
+from leto.server.admin.check_result import CheckResult
 from leto.server.keys import consistency_check
+from leto.server.keys.consistency_check import ConsistencyCheck
+from leto.wire import Subject
 
 
 @pytest.fixture
@@ -127,21 +130,44 @@ def test_a_difference_is_reported_although_another_node_times_out(world, cluster
     assert ErrorReply("ERR nodes differ: keys 0:a") == reply
 
 
-@pytest.mark.plain
-@pytest.mark.usefixtures("short_timeouts")
-def test_a_repaired_node_serves_again_although_another_node_times_out(world):
-    machines = leader, odd, *_, slow = world.cluster(5)
+def diverge_while_another_node_is_slow(world, machines):
+    """Let the second node be outvoted and repaired, in checks that the last one does not finish."""
+    leader, odd, *_, slow = machines
     world.client(leader).execute("SET a right")
     world.run(100)
     content_of(odd).keyspace(0).put(b"a", b"wrong")
     slow.holds_disk = True
-
     world.client(leader).execute("RAFT COMPARE")
     world.run_until(lambda: not odd.log.admission.is_state_usable)
     world.run(2_000)
 
-    assert b"right" == world.client(odd).execute("GET a")
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("short_timeouts")
+def test_a_repaired_node_serves_again_although_another_node_times_out(world):
+    machines = world.cluster(5)
+
+    diverge_while_another_node_is_slow(world, machines)
+
+    assert b"right" == world.client(machines[1]).execute("GET a")
     assert [None] * 5 == list(map(result_of, machines))
+
+
+@pytest.mark.plain
+@pytest.mark.usefixtures("short_timeouts")
+def test_a_repaired_node_of_release_0_9_serves_again_too(world, monkeypatch):
+    def receive_like_0_9(check, sender, message, on_message=ConsistencyCheck.on_message):
+        if message.subject is Subject.RESULT:
+            check._on_result(message.check_id, CheckResult.decode(message.data))
+        else:
+            on_message(check, sender, message)
+
+    monkeypatch.setattr(ConsistencyCheck, "on_message", receive_like_0_9)
+    machines = world.cluster(5)
+
+    diverge_while_another_node_is_slow(world, machines)
+
+    assert b"right" == world.client(machines[1]).execute("GET a")
 
 
 @pytest.mark.plain
