@@ -407,6 +407,18 @@ def test_a_program_that_collects_periodically_does_not_search_pytests_heap_each_
     assert "frees nothing after 10 calls" in world.kernel.notices["collect"]
 
 
+@pytest.mark.extended
+def test_collections_are_limited_in_each_run_and_not_over_all_runs(monkeypatch):
+    def main():
+        reference = weakref.ref(Cycle())
+        gc.collect()
+        return reference() is None
+
+    monkeypatch.setattr("leto_sim.hosts.fakes.system._COLLECTIONS_MAX", 1)
+
+    assert all(result_of(main) for _ in range(3))
+
+
 def test_a_program_does_not_finalize_the_garbage_of_another():
     world = HostWorld(2)
 

@@ -86,6 +86,20 @@ def test_stress_heavy():
     assert "3" == (tmp_path / "runs").read_text()  # two calm runs and the seed, but no census
 
 
+def test_the_work_of_a_run_is_limited_and_not_that_of_all_runs(tmp_path):
+    addition = """
+def test_light():
+    twice(lambda: [time.sleep(0) for _ in range(150)])  # about 20,000 units of work
+    if is_simulated():
+        sys.modules["leto_sim.races.world"].RUN_WORK_MAX = 100_000
+"""
+    options = "--leto-races", "--leto-seeds=10"
+
+    printed = run(with_suite(tmp_path, addition), *options, "test_it.py::test_light")
+
+    assert "1 searched (0 with a race)" in printed
+
+
 def test_without_the_option_nothing_is_searched_or_loaded(tmp_path):
     addition = "def test_modules():\n    assert 'leto_sim.races' not in sys.modules"
 
