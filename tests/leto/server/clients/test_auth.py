@@ -6,6 +6,7 @@ What a single node answers is held against redis-server in `tests/properties/tes
 import attrs
 import pytest
 
+from leto.kv import acl_patterns
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
 from leto.server.world import Port
@@ -425,6 +426,28 @@ def test_long_values_and_keys_that_are_quickly_matched_are_accepted(user_with_sl
 
     for line in (f"SET 9-z {long}", f"SET big:{long} 1", f"SET id:12:{long} 1"):
         assert OK == user_with_slow_patterns.execute(line)
+
+
+@pytest.fixture
+def small_match_budget(monkeypatch):
+    """Without renewal, it lasts for 17 matches of the key `9-z` against the slow patterns."""
+    monkeypatch.setattr(acl_patterns, "_COST_MAX", 100_000)
+
+
+@pytest.mark.usefixtures("small_match_budget")
+def test_any_number_of_ordinary_commands_fit_into_the_match_budget(user_with_slow_patterns):
+    client, lines = user_with_slow_patterns, ["GET 9-z"] * 40
+
+    assert [None] * 40 == [client.execute(line) for line in lines]
+    assert (None,) * 40 == [client.execute(line) for line in ("MULTI", *lines, "EXEC")][-1]
+
+
+@pytest.mark.usefixtures("small_match_budget")
+@pytest.mark.parametrize("function", ["call", "acl_check_cmd"])
+def test_any_number_of_a_scripts_calls_fit_into_the_match_budget(user_with_slow_patterns, function):
+    calls = f"assert(redis.{function}('exists','9-z'));" * 40
+
+    assert 1 == user_with_slow_patterns.execute(f"EVAL {calls}return(1) 0")
 
 
 @pytest.mark.extended
