@@ -50,6 +50,11 @@ def test_a_node_that_serves_is_healthy_and_ready(address):
     assert 404 == get(f"{address}/passwords")[0]
 
 
+def test_requests_that_have_ended_leave_their_places(address):
+    for _ in range(2 * CONNECTIONS_MAX):
+        assert (200, "ok\n") == get(f"{address}/healthz")
+
+
 def test_silent_connections_do_not_keep_a_health_check_out(address):
     port = int(address.rpartition(":")[2])
     with contextlib.ExitStack() as stack:

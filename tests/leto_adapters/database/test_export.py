@@ -7,7 +7,9 @@ from contextlib import closing
 import pytest
 
 from leto_adapters.commands import databases, export
+from leto_adapters.database.errors import Unavailable
 from leto_adapters.database.node import visitors
+from leto_adapters.database.node.barrier import pass_barrier
 from tests.leto_adapters.database.conftest import values, wait_for
 
 pytestmark = pytest.mark.extended
@@ -59,6 +61,32 @@ def test_a_host_without_a_majority_or_a_node_exports_with_a_warning(
         assert (0, [1]) == (exit_code, values_in(file))
         assert "may lack acknowledged commits" in errors
     assert "not running" in errors
+
+
+@pytest.mark.parametrize("is_too_slow", [False, True])
+def test_each_export_waits_for_a_host_that_is_catching_up_but_not_for_ever(
+    new_cluster, run_export, monkeypatch, is_too_slow
+):
+    cluster = new_cluster(1).start()
+    connection = cluster.connect()
+    connection.execute(CREATE)
+    monkeypatch.setattr(databases, "_BARRIER_ATTEMPTS_MAX", 3)
+    attempts = []
+
+    def pass_barrier_late(directory, timeout_s):
+        attempts.append(directory)
+        if is_too_slow or len(attempts) % 3:
+            connection.execute("update t set v = v + 1")  # the host receives a commit meanwhile
+            raise Unavailable("it is still behind")
+        return pass_barrier(directory, timeout_s)
+
+    monkeypatch.setattr(databases, "pass_barrier", pass_barrier_late)
+
+    for _ in range(2):
+        exit_code, errors = run_export(cluster.directories[0])
+
+        assert (0, is_too_slow) == (exit_code, "may lack acknowledged commits" in errors)
+    assert 6 == len(attempts)
 
 
 @pytest.mark.parametrize("has", ["nothing", "an initial file", "no record", "a part"])

@@ -60,7 +60,8 @@ def test_a_step_hashes_about_a_megabyte(command, size_bytes, count):
 
 
 def test_short_elements_are_hashed_in_batches():
-    frozen = frozen_after((b"RPUSH", b"k", *[b"job"] * (20 * ELEMENTS_PER_STEP)))
+    # Together they have several times the bytes of a batch, but fewer than those of a step.
+    frozen = frozen_after((b"RPUSH", b"k", *[b"job" * 10] * (20 * ELEMENTS_PER_STEP)))
 
     assert [] == list(frozen.digests())
 

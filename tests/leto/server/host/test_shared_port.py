@@ -104,6 +104,18 @@ def test_connections_that_have_ended_leave_their_places(world, machine):
     assert PONG == waiting.execute("PING")
 
 
+def test_clients_that_have_spoken_leave_their_places(world, machine):
+    waiting = world.client(machine, Port.PEER)
+
+    for _ in range(NEW_CONNECTIONS_MAX + 1):
+        client = world.client(machine, Port.PEER)
+        assert PONG == client.execute("PING")
+        client.disconnect()
+    world.run(GRACE_MS + 100)
+
+    assert PONG == waiting.execute("PING")
+
+
 def test_a_server_with_one_port_counts_a_silent_connection_as_a_client(world):
     machine = world.founded(listen=":1379", peer_bind=":1379")
     client = world.client(machine, Port.PEER)

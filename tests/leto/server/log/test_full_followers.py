@@ -7,6 +7,7 @@ import pytest
 from leto.resp import OK
 from leto.server import Limits
 from leto.server.admin.health import find_conditions
+from leto.server.log import full_followers
 from leto.server.world import DiskSpaceMeasured
 
 pytestmark = pytest.mark.extended
@@ -174,6 +175,26 @@ def test_the_snapshots_for_a_follower_that_stays_full_become_rare(disks):
 
     assert first_count <= 3
     assert second_count <= 1
+
+
+def test_the_pause_between_those_snapshots_stops_growing(disks, monkeypatch):
+    monkeypatch.setattr(full_followers, "_UNCHANGED_SIZE_PAUSE_FACTOR", 1)
+    monkeypatch.setattr(full_followers, "_DOUBLINGS_MAX", 2)  # the pause grows to four seconds
+    count_snapshots(disks, 15, ["INCR counter"])
+
+    assert 3 <= count_snapshots(disks, 20, ["INCR counter"]) <= 5
+
+
+def test_the_pause_is_short_again_when_a_follower_is_full_again(disks, monkeypatch):
+    monkeypatch.setattr(full_followers, "_UNCHANGED_SIZE_PAUSE_FACTOR", 1)
+    count_snapshots(disks, 20, ["INCR counter"])  # the pause grows to 16 seconds
+    disks.capacity_bytes *= 10
+    disks.run(3_000)
+    assert disks.small.raft.has_disk_space
+
+    disks.capacity_bytes = sum(map(len, disks.small.files.values())) + RESERVE_BYTES // 2
+
+    assert count_snapshots(disks, 12, ["INCR counter"]) >= 3
 
 
 def test_a_small_deletion_reaches_a_follower_that_has_long_been_full(disks):

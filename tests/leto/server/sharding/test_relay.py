@@ -239,6 +239,29 @@ def test_writes_do_not_wait_for_the_whole_backlog_of_a_shard_that_has_recovered(
     assert list(range(100)) == numbers_at(subscriber)
 
 
+@pytest.mark.parametrize("count", [2, 5], ids=["catches up", "has a fast batch"])
+def test_many_short_pauses_do_not_make_a_shard_count_as_sick(
+    beside_one_node, world, monkeypatch, count
+):
+    """The pauses add up to more than `_SICK_US`, and the messages to more than the backlog."""
+    monkeypatch.setattr(relay_queue, "_BATCH_BYTES_MAX", 1)  # each message is a batch
+    monkeypatch.setattr(relay_queue, "_FULL_BYTES", 100_000)
+    monkeypatch.setattr(relay_queue, "_BACKLOG_BYTES_MAX", 300_000)
+    leader, (other,) = beside_one_node.leader, beside_one_node.new
+    subscriber, publisher = subscribe(world, other), world.client(leader)
+    other.holds_disk = True
+
+    for first in range(0, 5 * count, count):
+        publish_steadily(world, publisher, range(first, first + count))
+        pass_one_batch(beside_one_node, leader, after_ms=600)
+        pass_one_batch(beside_one_node, leader, after_ms=10)
+    publish_steadily(world, publisher, range(5 * count, 5 * count + 10))
+    other.release_disk()
+    world.run(200)
+
+    assert list(range(5 * count + 10)) == numbers_at(subscriber)
+
+
 def test_messages_travel_in_batches(divided, world):
     subscriber, index = subscribe(world, divided.new_leader), divided.new_leader.raft.commit_index
 
