@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from leto.kv.lua import bytecode, interpreter, lupa_loader
+from leto.kv.lua import Sandbox, bytecode, interpreter, lupa_loader
 from leto.kv.lua.compiler import compile_to_bytecode
 from leto.resp import ErrorReply
 from tests.leto.kv.lua.test_engines import ENGINE, FOUR, READER, needs_jit
@@ -321,6 +321,25 @@ def test_coroutines_that_are_too_short_for_the_step_hook_are_stopped(monkeypatch
 
 
 @pytest.mark.plain
+@in_both_engines
+@pytest.mark.parametrize("start", ["coroutine.create(idle)", "coroutine.wrap(idle)()"])
+def test_a_loop_that_creates_coroutines_is_stopped(monkeypatch, prefix, start):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 100_000)
+    script = f"{prefix} local function idle() end for _ = 1, 20000 do {start} end return 1"
+
+    assert "too many steps" in str(run(new_machine(), script))
+
+
+def test_each_caught_error_checks_the_clock_once_single_instructions_can_be_slow():
+    readings = []
+    machine = new_machine(Sandbox(lambda: readings.append(0) or 0))
+    script = "local long = ('x'):rep(2^25) for _ = 1, 1000 do pcall(error) end return #long"
+
+    assert 32 * MIB == run(machine, script)
+    assert len(readings) >= 1_000  # the step hook, which can fail, reads it less often
+
+
+@pytest.mark.plain
 def test_a_caught_error_counts_only_its_instructions(monkeypatch):
     monkeypatch.setattr(interpreter, "STEPS_MAX", 100_000)
     machine = new_machine()
@@ -427,6 +446,18 @@ def test_a_coroutine_cannot_use_the_reserve_for_its_arguments():
         coroutine.wrap(grow)(unpack({}, 1, 100))"""
 
     assert "too much memory" in run(machine, USE_MOST_MEMORY + script).message
+
+
+@pytest.mark.parametrize("count", [7_999, 8_000, 8_001])
+def test_a_resume_with_too_many_arguments_leaves_no_reserve(count):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = f"""
+        local thread = coroutine.create(function() end)
+        pcall(function() coroutine.resume(thread, {numbers(20)}, unpack({{}}, 21, {count})) end)
+        for i = 11, 20 do ballast[i] = ballast[1] .. i end"""
+
+    assert "too much memory" in str(run(machine, USE_MOST_MEMORY + script))
 
 
 # Calls `cmsgpack.unpack` below `depth` frames. Its results need the room of 45 further frames.
