@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from leto.kv.lua import lupa_loader
-from leto.kv.lua.bytecode import has_unsafe_vararg_function
+from leto.kv.lua.bytecode import FRAME_SLOTS_MAX, has_unsafe_vararg_function, widest_frame_slots
 from leto.kv.lua.limits import MEMORY_BYTES_MAX, TIME_MAX_US, Clock
 from leto.kv.lua.lupa_loader import new_lua_runtime
 
@@ -42,6 +42,7 @@ class CompiledScript:
     code: bytes
     digest: bytes  # the `sha1_hex` of the source, which EVAL would otherwise compute for each call
     needs_luajit: bool  # see `bytecode`
+    coroutine_slots: int  # the widest frame that the script's coroutines must allow for
 
     @property
     def size_bytes(self) -> int:
@@ -84,6 +85,11 @@ def sha1_hex(source: bytes) -> bytes:
 def needs_luajit(source: bytes, code: bytes) -> bool:
     """Return whether Lua 5.1 must not run `code`, which it has compiled from `source`."""
     return b"..." in source and has_unsafe_vararg_function(code)
+
+
+def coroutine_slots(source: bytes, code: bytes) -> int:
+    """Return an upper bound on the frames of `code`, which is exact only if it names coroutines."""
+    return widest_frame_slots(code) if b"coroutine" in source else FRAME_SLOTS_MAX
 
 
 @cache

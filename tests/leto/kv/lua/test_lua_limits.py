@@ -179,6 +179,18 @@ def test_a_coroutine_of_an_ordinary_script_needs_little_memory():
     assert 12_500 == run(machine, script)
 
 
+@pytest.mark.plain
+@pytest.mark.parametrize("script, reads", [("return coroutine.wrap(f)()", 1), ("return f()", 0)])
+def test_frames_are_measured_once_and_only_for_coroutines(monkeypatch, script, reads):
+    codes, read = [], bytecode._read_signatures
+    monkeypatch.setattr(bytecode, "_read_signatures", lambda code: codes.append(code) or read(code))
+    machine = new_machine()
+
+    replies = [run(machine, f"local function f() return 1 end {script}") for _ in range(3)]
+
+    assert ([1, 1, 1], reads) == (replies, len(codes))
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("prefix", ["", "local _ = loadstring"], ids=["narrow", "wide"])
 def test_coroutines_that_have_ended_need_no_memory(prefix):
