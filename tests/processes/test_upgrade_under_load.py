@@ -1,6 +1,7 @@
-"""Three hosts of an object or a database move to this release while each of them keeps writing."""
+"""Three hosts of an object or a database move to this release and back, while they keep writing."""
 
 import json
+import os
 import subprocess
 import sys
 
@@ -132,12 +133,20 @@ def test_no_write_fails_and_each_is_stored_once(program, earlier, tmp_path, monk
         request.addfinalizer(host.kill)
     assert [] == upgraded_hosts()
 
+    def restart_each_host():
+        for count, host in enumerate(hosts, start=1):
+            host.stop()
+            hosts[count % len(hosts)].wait_for_writes()  # the stopped host will have to catch up
+            host.start()
+            yield count
+
+    previous_path = os.environ["PYTHONPATH"]
     monkeypatch.delenv("PYTHONPATH")
-    for count, host in enumerate(hosts, start=1):
-        host.stop()
-        hosts[count % len(hosts)].wait_for_writes()  # the stopped host will have to catch up
-        host.start()
+    for count in restart_each_host():
         assert hosts[:count] == upgraded_hosts()
+    monkeypatch.setenv("PYTHONPATH", previous_path)
+    for count in restart_each_host():
+        assert hosts[count:] == upgraded_hosts()
 
     for host in hosts:
         host.stop_writing()
