@@ -1,8 +1,9 @@
 """Stand-ins for large numbers, which show whether a call would loop over one of them.
 
-A generated call may pass a time or a large id, and `range(2**60)` never ends. What a command does
-with the number depends on its other arguments and on the state. So each such call first runs on a
-copy of the machine as it is then, with stand-ins that take the same branches as their numbers.
+A generated call may pass on a large id or a returned time, and `range(2**60)` never ends. What a
+command does with the number depends on its other arguments and on the state. So each such call
+first runs on a copy of the machine as it is then, with stand-ins that take the same branches as
+their numbers.
 
 A stand-in stops that run if it is used as a count, or after too many operations. So does a use that
 it cannot follow, such as `int(number)`, because a hang is worse than a miss. But a command may

@@ -8,8 +8,6 @@ slot gets the numbers of a place only if it recognizes it. That may happen by ch
 run the command must neither calculate with a stand-in for an unknown number, nor store it. It may
 store it, as in a log of requests, if the number of the first run is too large to be a size.
 
-A slot recognizes times in the near future once the command has compared it with `now_ms`.
-
 That is only evidence from a few calls. What prevents a hang is the guard of each step; see
 `large_numbers`.
 """
@@ -19,7 +17,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from leto_sim.workloads.exploration.scratch import Scratch
-from leto_sim.workloads.exploration.sources import FUTURE, Choice, Sources
+from leto_sim.workloads.exploration.sources import Choice, Sources
 from leto_sim.workloads.exploration.stand_ins import (
     StandIn,
     find_stand_ins,
@@ -65,9 +63,7 @@ class DryRuns:
             stand_ins, _ = self._run(scratch, arguments, candidates)
             for candidate, stand_in in zip(candidates, stand_ins, strict=True):
                 choice = candidate.choice
-                if stand_in.has_met_now and not stand_in.is_index:
-                    self._sources.recognize(choice._replace(source=FUTURE))
-                if not stand_in.has_met_equal or choice.source == FUTURE:
+                if not stand_in.has_met_equal:
                     continue
                 if choice.cls is not int or self._is_no_size(
                     scratch, arguments, candidates, candidate
@@ -93,7 +89,7 @@ class DryRuns:
         self, scratch: Scratch, arguments: Mapping[str, Any], candidates: Sequence[Candidate]
     ) -> tuple[Sequence[StandIn], bool]:
         """Return the stand-ins after a run, and whether none of them has ended it early."""
-        stand_ins = [stand_in_for(each.value, scratch.now_ms) for each in candidates]
+        stand_ins = [stand_in_for(each.value) for each in candidates]
         for candidate, stand_in in zip(candidates, stand_ins, strict=True):
             arguments = with_value(arguments, candidate.path, stand_in, validates=False)
         call = partial(scratch.dry_run, candidates[0].choice.command, arguments)

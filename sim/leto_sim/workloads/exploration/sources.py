@@ -11,7 +11,6 @@ from leto_sim.workloads.slots import Path
 
 GIVEN: Final = "<given>"  # the literal that the tool has drawn
 SMALL: Final = "<small>"  # one of a few literals, so that different calls often have the same
-FUTURE: Final = "<future>"  # a time shortly after `now_ms`
 _UNBIASED_FRACTION: Final = 0.1  # a source that is mostly rejected may be the one that shows a bug
 _RECOGNIZED_RATE: Final = 0.25  # the least rate of success that such a source is assumed to have
 
@@ -61,7 +60,7 @@ class Sources:
             self._scores[choice].reward += reward
 
     def recognize(self, choice: Choice) -> None:
-        """Record that the command takes the values of this source for ids, or for times."""
+        """Record that the command takes the values of this source for ids."""
         self._scores[choice].is_recognized = True
 
     def is_recognized(self, choice: Choice) -> bool:

@@ -27,12 +27,11 @@ class StandIn:
 
     Attributes:
         has_met_equal: Whether it was found equal to something.
-        has_met_now: Whether it was compared with the time, or the time was subtracted from it.
         is_calculated: Whether the command has tried to calculate with it.
         is_index: Whether it has tried to use it as a count or a position, as `range` does.
     """
 
-    has_met_equal = has_met_now = is_calculated = is_index = False
+    has_met_equal = is_calculated = is_index = False
 
     def retire(self) -> None:
         """End the dry run."""
@@ -67,11 +66,11 @@ class _Uuid(_Recording, UUID):
 
 
 class _Number(StandIn):
-    """A stand-in for `number`, in a command that runs at the time `now_ms`."""
+    """A stand-in for `number`."""
 
-    def __init__(self, number: int, now_ms: int) -> None:
+    def __init__(self, number: int) -> None:
         self._number: int | None = number
-        self._hash, self._now_ms, self._comparisons = hash(number), now_ms, 0
+        self._hash, self._comparisons = hash(number), 0
 
     @property  # type: ignore[misc]  # read-only is enough for `isinstance`
     def __class__(self) -> type:  # pyright: ignore[reportIncompatibleMethodOverride]
@@ -104,22 +103,14 @@ class _Number(StandIn):
         return self
 
     def _order(self, compare: Callable[[Any, Any], bool], other: object) -> bool:
-        self._note_time(other)
         return compare(1, other)
 
     __lt__, __le__ = partialmethod(_order, operator.lt), partialmethod(_order, operator.le)
     __gt__, __ge__ = partialmethod(_order, operator.gt), partialmethod(_order, operator.ge)
 
-    def __sub__(self, other: object) -> NoReturn:
-        self._note_time(other)
-        self._calculate()
-
     def __index__(self) -> NoReturn:  # noqa: PLE0305 - it raises
         self.is_index = True
         self._calculate()
-
-    def _note_time(self, other: object) -> None:
-        self.has_met_now |= type(other) is int and 0 < other == self._now_ms
 
     def _calculate(self, *_: object) -> NoReturn:
         self.is_calculated = True
@@ -127,15 +118,14 @@ class _Number(StandIn):
 
 
 for _name in (*_UNARY.split(), *_BINARY.split(), *(f"r{each}" for each in _BINARY.split())):
-    if f"__{_name}__" not in vars(_Number):
-        setattr(_Number, f"__{_name}__", _Number._calculate)  # noqa: SLF001 - of this module
+    setattr(_Number, f"__{_name}__", _Number._calculate)  # noqa: SLF001 - of this module
 
 
-def stand_in_for(value: int | str | bytes | UUID, now_ms: int) -> StandIn:
-    """Return a stand-in for a value, in a command that runs at the time `now_ms`."""
+def stand_in_for(value: int | str | bytes | UUID) -> StandIn:
+    """Return a stand-in for a value."""
     match value:
         case int():
-            return _Number(value, now_ms)
+            return _Number(value)
         case str():
             return _Text(value)
         case bytes():
