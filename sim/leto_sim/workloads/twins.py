@@ -1,7 +1,9 @@
 """The copy of a machine on which dry runs take place, so that they leave no trace."""
 
+import operator
 import sys
-from functools import cached_property, lru_cache
+from collections.abc import Callable
+from functools import cached_property, lru_cache, partial
 from typing import Any
 
 from leto.replicated import Machine
@@ -15,10 +17,13 @@ class CannotCopy(Exception):
 
 
 class Twin:
-    """A copy of a machine, which takes its fields anew for each dry run."""
+    """A copy of a machine, which takes its fields anew for each dry run.
 
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
+    It runs the body of a command as `wrapper(body)`.
+    """
+
+    def __init__(self, machine: Machine, wrapper: Callable[..., object] = operator.call) -> None:
+        self._machine, self._wrapper = machine, wrapper
 
     @property
     def fields(self) -> dict[str, Any]:
@@ -39,7 +44,7 @@ class Twin:
             self._copy.copy_fields({path: vars(owner)[field.name] for path, owner, field in owners})
         except Exception as error:
             raise CannotCopy from error
-        return numbers.run(self._copy.bind_call(name, numbers.arguments))
+        return numbers.run(partial(self._wrapper, self._copy.bind_call(name, numbers.arguments)))
 
     @cached_property
     def _copy(self) -> PlainObject:

@@ -19,7 +19,7 @@ _LITERAL_CALLS_PER_SCRIPT: Final = 10
 class Scripts(Sequence[Sequence[bytes]]):
     """A number of scripts for a class. Each is written when it is first needed.
 
-    Later scripts reach further, because the explorer learns.
+    Later scripts reach further, because the explorer learns. If it gives up, all are empty.
     """
 
     def __init__(self, factory: ClassFactory, count: int, *, advances_time: bool) -> None:
@@ -34,7 +34,7 @@ class Scripts(Sequence[Sequence[bytes]]):
         index = range(self._count)[index]
         while len(self._written) <= index:
             self._written.append(self._explorer.write_script())
-        return self._written[index]
+        return () if self._explorer.has_given_up else self._written[index]
 
     def __iter__(self) -> Iterator[Sequence[bytes]]:
         """Yield the scripts. The inherited method would hide an `IndexError` of the explorer."""

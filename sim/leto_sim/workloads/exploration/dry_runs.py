@@ -24,6 +24,7 @@ from leto_sim.workloads.exploration.stand_ins import (
     run_with_stand_ins,
     stand_in_for,
 )
+from leto_sim.workloads.exploration.work_limit import TooMuchWork
 from leto_sim.workloads.large_numbers import MayLoop
 from leto_sim.workloads.slots import InvalidArgument, Path, with_value
 from leto_sim.workloads.twins import CannotCopy
@@ -69,7 +70,7 @@ class DryRuns:
                     scratch, arguments, candidates, candidate
                 ):
                     self._sources.recognize(choice)
-        except (CannotCopy, InvalidArgument, MayLoop):
+        except (CannotCopy, InvalidArgument, MayLoop, TooMuchWork):
             pass  # without evidence, the slots keep their small numbers
 
     def _is_no_size(

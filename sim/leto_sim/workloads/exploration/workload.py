@@ -49,7 +49,7 @@ def add_explored_calls(
         for kept in exploration.steps.values()
         for step in rng.choices(kept, k=_STEPS_PER_COMMAND)
     ]
-    if not advances_time and not any(decode_step(step).references for step in steps):
+    if not any(advances_time or decode_step(step).references for step in steps):
         return calls
     return [*(Step(call, {}, 0 if advances_time else None).encode() for call in calls), *steps]
 
@@ -69,6 +69,8 @@ def _explore(factory: Callable[[], Machine], seed: int, *, advances_time: bool) 
         for _ in range(_SCRIPTS):
             for step in explorer.write_script():
                 steps.setdefault(decode_step(step).name, []).append(step)
+    if explorer.has_given_up:
+        return _Exploration({}, explorer.tally)
     for name, counts in explorer.counts.items():
         if counts.changed < _CHANGES_MIN and explorer.near_misses[name]:
             steps[name] += explorer.near_misses[name]

@@ -1,0 +1,193 @@
+"""A command that only a script leads into an endless loop gets a notice, and hangs no test."""
+
+import gc
+import sys
+from copy import deepcopy
+from importlib import import_module
+
+import pytest
+from hypothesis import HealthCheck, settings, stateful
+
+from leto.replicated import Machine, command
+from leto_sim import ClusterStateMachine, check_machine, simulate
+from leto_sim.api.machine_check.scripts import Scripts
+from leto_sim.reports.notices import collectors
+from leto_sim.workloads.exploration.work_limit import TooMuchWork, call_with_work_limit
+
+pytestmark = pytest.mark.extended
+
+
+def spin(rounds):
+    for done in range(rounds):
+        if done > 2_000_000:
+            pytest.fail("the loop was not interrupted")  # unlike an `Exception`, this is no result
+
+
+def take_endless_commands():
+    notices = [notice for source in collectors[-1].values() for notice in source]
+    collectors[-1].clear()
+    return [notice.split()[0] for notice in notices if "may never end" in notice]
+
+
+class Leases(Machine):
+    """Only the id of a lease leads to the loop, which catches up with each millisecond."""
+
+    paid_until_ms: dict[str, int]
+
+    @command
+    def grant(self) -> str:
+        self.paid_until_ms[lease := f"lease {len(self.paid_until_ms)}"] = self.now_ms
+        return lease
+
+    @command
+    def charge(self, lease: str) -> None:
+        spin(self.now_ms - self.paid_until_ms[lease])
+        self.paid_until_ms[lease] = self.now_ms
+
+
+class LeasesWithEffects(Leases, effects=True):
+    pass
+
+
+class Steps(ClusterStateMachine):
+    machine, advances_time = Leases, True
+
+
+def run_steps():
+    few = settings(max_examples=3, database=None, suppress_health_check=list(HealthCheck))
+    stateful.run_state_machine_as_test(Steps, settings=settings(few, deadline=None))
+
+
+@pytest.mark.parametrize(
+    "machine", [pytest.param(Leases, marks=pytest.mark.thorough), LeasesWithEffects]
+)
+def test_check_machine_passes_with_a_notice(machine):
+    check_machine(machine, seeds=[0], events=300, examples=8)
+
+    assert [f"{machine.__name__}.charge"] == take_endless_commands()
+
+
+def test_a_cluster_state_machine_passes_with_a_notice():
+    run_steps()
+
+    assert ["Leases.charge"] == take_endless_commands()
+
+
+def test_simulate_passes_with_a_notice_if_a_schedule_catches_up_from_zero():
+    class Scheduler(Machine):
+        next_run_ms: int = 0
+
+        @command
+        def tick(self) -> None:
+            spin((self.now_ms - self.next_run_ms) // 1_000)
+            self.next_run_ms = self.now_ms
+
+    simulate(Scheduler, events=500, advances_time=True).raise_if_violated()
+
+    assert ["Scheduler.tick"] == take_endless_commands()
+
+
+class Journal(Machine):
+    version: int = 10**15
+    target: int = 0
+
+    @command
+    def follow(self, version: int) -> None:
+        if version == self.version:
+            self.target = version
+
+
+class Converts(Journal):
+    @command
+    def replay(self, version: int) -> None:
+        if version == self.version:
+            self.target += 1
+            if self.target % 10 == 9:  # by now, the explorer takes the number for an id
+                spin(int(version))
+
+
+class ChecksTheType(Journal):
+    @command
+    def replay(self, version: int) -> None:
+        if version == self.version and type(version) is int:
+            spin(version)
+
+
+class Stores(Journal):
+    @command
+    def replay(self) -> None:
+        spin(self.target)
+
+
+@pytest.mark.parametrize("machine", [Converts, ChecksTheType, Stores])
+def test_a_loop_over_an_id_that_the_guard_misses_leaves_no_script(machine):
+    scripts = Scripts(machine, 10, advances_time=False)
+
+    list(scripts)
+
+    assert {"replay"} == scripts.tally.interrupted
+    assert not any(scripts)
+
+
+@pytest.mark.xfail(
+    reason="a test with generated calls may hang if a command gives one of the machine's own large"
+    " ids to a loop in C, as in `sum(range(int(id)))`; limit the count, or give your own commands",
+    raises=pytest.fail.Exception,
+)
+def test_an_id_bounds_no_loop_in_c():
+    class Sums(Journal):
+        @command
+        def total(self) -> None:
+            if self.target > 10**9:
+                pytest.fail("`sum(range(self.target))` would never end")
+
+    list(Scripts(Sums, 10, advances_time=False))
+
+
+def test_a_loop_that_only_a_stand_in_prolongs_causes_no_notice():
+    class History(Machine):
+        version: int = 10**15
+
+        @command
+        def undo(self, version: int) -> None:
+            if version == self.version and version < self.version:  # it is ordered like 1
+                spin(self.version)
+
+    scripts = Scripts(History, 1, advances_time=False)
+
+    assert all(scripts)
+    assert not scripts.tally.interrupted
+
+
+def test_an_import_is_no_work_but_what_follows_it_is(tmp_path, monkeypatch):
+    (tmp_path / "slow_to_import.py").write_text("squares = [n * n for n in range(100_000)]")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def import_and_spin(rounds):
+        import_module("slow_to_import")
+        del sys.modules["slow_to_import"]
+        spin(rounds)
+
+    call_with_work_limit(import_and_spin, 1)
+    with pytest.raises(TooMuchWork):
+        call_with_work_limit(import_and_spin, 50_000)
+
+
+def test_the_calls_within_a_library_are_work():
+    rows = [[number] for number in range(20_000)]
+
+    def copy_rows():
+        deepcopy(rows)
+        spin(1)
+
+    with pytest.raises(TooMuchWork):
+        call_with_work_limit(copy_rows)
+
+
+def test_an_interruption_restores_the_tracer_and_the_collector():
+    before = sys.gettrace(), gc.isenabled()
+
+    with pytest.raises(TooMuchWork):
+        call_with_work_limit(spin, 50_000)
+
+    assert before == (sys.gettrace(), gc.isenabled())
