@@ -12,6 +12,7 @@ from leto.replicated import Machine, command
 from leto_sim import ClusterStateMachine, check_machine, simulate
 from leto_sim.api.machine_check.scripts import Scripts
 from leto_sim.reports.notices import collectors
+from leto_sim.workloads.classes import ClassAdapter
 from leto_sim.workloads.exploration.work_limit import TooMuchWork, call_with_work_limit
 
 pytestmark = pytest.mark.extended
@@ -142,6 +143,27 @@ def test_an_id_bounds_no_loop_in_c():
                 pytest.fail("`sum(range(self.target))` would never end")
 
     list(Scripts(Sums, 10, advances_time=False))
+
+
+@pytest.mark.xfail(
+    reason="a test with generated calls may take many minutes if a command that needs an id stores"
+    " an item for each hour that has passed; limit the items, or give your own commands",
+    raises=AssertionError,
+)
+def test_calls_below_the_limit_build_no_huge_state():
+    class Bills(Leases, effects=True):
+        hours: list[int]
+
+        @command
+        def charge(self, lease: str) -> None:
+            self.hours.extend(range((self.now_ms - self.paid_until_ms[lease]) // 3_600_000))
+            self.paid_until_ms[lease] = self.now_ms
+
+    adapter = ClassAdapter(Bills())
+    for script in Scripts(Bills, 6, advances_time=True):  # a cluster also applies several
+        for step in script:
+            adapter.apply(step)
+            assert len(adapter.hours) < 10_000
 
 
 def test_a_loop_that_only_a_stand_in_prolongs_causes_no_notice():
