@@ -496,11 +496,16 @@ class ClusterSystem(System, ABC):
                 scheduler.step()
         progress, deadline = self._total_progress(), scheduler.now + timeout_us
         hard_deadline = scheduler.now + self._extensions_max * timeout_us
+        received_bytes = self._received_snapshot_bytes()
         while not is_reached():
             for _ in range(_EVENTS_PER_POLL):
                 scheduler.step()
             if self._total_progress() > progress:
                 progress, deadline = self._total_progress(), scheduler.now + timeout_us
+            # In tiny chunks, a snapshot of a few kilobytes takes longer than the timeout.
+            earlier_bytes, received_bytes = received_bytes, self._received_snapshot_bytes()
+            if received_bytes > earlier_bytes:
+                deadline = scheduler.now + timeout_us
             if scheduler.now > min(deadline, hard_deadline):
                 stall_text = describe_stall(self.operator.machine_states(), self._world.name_of)
                 explanation = f"{failure_text} within {format_duration(timeout_us)}"
@@ -517,8 +522,19 @@ class ClusterSystem(System, ABC):
         return sum(
             node.last_log_index + node.commit_index + node.last_applied
             for node in self.view.running
-            if not self._healed_quorum or node.name in self._healed_quorum
+            if self._is_healed(node.name)
         )
+
+    def _received_snapshot_bytes(self) -> int:
+        """Return how much the healed nodes have of the snapshots that they are receiving."""
+        return sum(
+            state.status.received_snapshot_bytes
+            for state in self.operator.machine_states()
+            if state.status is not None and self._is_healed(state.name)
+        )
+
+    def _is_healed(self, name: str) -> bool:
+        return not self._healed_quorum or name in self._healed_quorum
 
     def _check_memory_periodically(self, check_count: int) -> None:
         """Check one host's memory bounds, and schedule the check of the next host.
