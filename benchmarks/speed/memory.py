@@ -82,7 +82,7 @@ class Memory:
     violations: tuple[str, ...] = ()
 
     def lines(self) -> Sequence[str]:
-        """Return a table with a row for each shape, and the nodes' sizes before the keys."""
+        """Return a table with a row for each shape, and the sizes of the empty servers."""
         first_name, first = next(iter(self.servers.items()))
         columns = [server.bytes_per_key for server in self.servers.values()]
         rows = [

@@ -17,9 +17,9 @@ class CannotCopy(Exception):
 
 
 class Twin:
-    """A copy of a machine, which takes its fields anew for each dry run.
+    """A copy of a machine, into which the machine's fields are copied before each dry run.
 
-    It runs the body of a command as `wrapper(body)`.
+    A dry run calls the body of its command as `wrapper(body)`.
     """
 
     def __init__(self, machine: Machine, wrapper: Callable[..., object] = operator.call) -> None:
