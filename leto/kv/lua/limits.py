@@ -72,6 +72,6 @@ TOO_MANY_COLLISIONS: Final = LimitExceeded(
 UNSAFE_VARARG_FUNCTION: Final = LimitExceeded(
     "LuaJIT for a function with '...' and more than three named parameters, which cannot run it here"
 )
-# The sandbox returns this in place of the last two if LuaJIT can run the script. The caller must
-# roll the script back, and run it again in LuaJIT.
+# The sandbox returns this in place of a limit that the script may not reach in LuaJIT. The caller
+# must roll the script back, and run it again there.
 RETRY_IN_LUAJIT: Final = LimitExceeded("LuaJIT")

@@ -81,7 +81,7 @@ LIMITS = {
 }
 LIMIT_ERROR = re.compile(r"too (many|deep|complex)|more than \d+|overflow|needs LuaJIT")
 RUNNERS = [run, run_as_function, run_with_loadstring, run_in_coroutine]
-NARROW_SLOTS = 40  # as in the prelude
+NARROW_SLOTS = 40  # as in the interpreter
 
 
 def returns_its_size(machine, rng, script, size):
@@ -177,6 +177,33 @@ def test_a_coroutine_of_an_ordinary_script_needs_little_memory():
         return #kept"""
 
     assert 12_500 == run(machine, script)
+
+
+@needs_jit
+@pytest.mark.extended
+@pytest.mark.parametrize("runner", [run, run_as_function, run_with_loadstring])
+@pytest.mark.parametrize("prefix", ["local _ = _G", f"local {names(190)}"], ids=["_G", "wide"])
+def test_a_script_that_may_have_wide_frames_holds_as_many_coroutines(runner, prefix):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = f"""{prefix}
+        local kept, count = {{}}, redis.call('INCR', 'count')
+        local function idle() coroutine.yield() end
+        for i = 1, 12500 do kept[i] = coroutine.create(idle) coroutine.resume(kept[i]) end
+        return {{#kept, count}}"""
+
+    assert (12_500, 1) == runner(machine, script)
+
+
+@pytest.mark.parametrize("prefix", ["local _ = _G", "coroutine.create(function() end)"])
+def test_a_script_without_reserved_slots_does_not_try_luajit_for_more_memory(prefix):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = f"""{prefix}
+        local text = 'x'
+        while ({ENGINE}) == 'Lua 5.1' do text = text .. text end"""
+
+    assert "too much memory" in run(machine, script).message
 
 
 @pytest.mark.plain
@@ -358,6 +385,35 @@ def test_a_caught_error_counts_only_its_instructions(monkeypatch):
     script = "for _ = 1, 3300 do pcall(error, 'x') end return 1"  # release 0.9 counts 27 steps each
 
     assert [1] * 5 == [run(machine, script) for _ in range(5)]
+
+
+@pytest.mark.extended
+@pytest.mark.plain
+@pytest.mark.parametrize(
+    "statement, steps_in_release_0_9",
+    [
+        ("xpcall(one, one)", 12),
+        ("xpcall(error, one)", 25),
+        ("coroutine.create(one)", 17),
+        ("coroutine.wrap(one)()", 36),
+        ("coroutine.resume(thread)", 29),
+        ("generate()", 27),
+    ],
+)
+def test_the_guards_against_crashes_leave_a_script_its_steps(
+    monkeypatch, statement, steps_in_release_0_9
+):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", steps_max := 4_000_000)
+    script = f"""
+        local function one() return 1 end
+        local function ones() while true do coroutine.yield(1) end end
+        local thread, generate = coroutine.create(ones), coroutine.wrap(ones)
+        for _ = 1, tonumber(ARGV[1]) do {statement} end
+        return 1"""
+    rounds = steps_max // steps_in_release_0_9
+
+    assert 1 == run(new_machine(), script, b"%d" % rounds)
+    assert "too many steps" in run(new_machine(), script, b"%d" % (1.5 * rounds)).message
 
 
 @pytest.mark.plain
