@@ -167,7 +167,8 @@ class HostProcess:
             running = [other.incarnation for other in host.processes if other.incarnation]
             for process in running if len(running) > 1 else ():
                 kernel.stalls.on_host_shared(process)
-                kernel.add_file_points()
+                if kernel.stalls.needs_file_points:
+                    kernel.add_file_points()
 
     def end(self, *, loses_power: bool) -> Process | None:
         """End the process at once, and return it if there was one."""
