@@ -4,6 +4,8 @@ import gc
 import sys
 from copy import deepcopy
 from importlib import import_module
+from itertools import islice, repeat
+from random import Random
 
 import pytest
 from hypothesis import HealthCheck, settings, stateful
@@ -12,7 +14,6 @@ from leto.replicated import Machine, command
 from leto_sim import ClusterStateMachine, check_machine, simulate
 from leto_sim.api.machine_check.scripts import Scripts
 from leto_sim.reports.notices import collectors
-from leto_sim.workloads.classes import ClassAdapter
 from leto_sim.workloads.exploration.work_limit import TooMuchWork, call_with_work_limit
 
 pytestmark = pytest.mark.extended
@@ -130,40 +131,57 @@ def test_a_loop_over_an_id_that_the_guard_misses_leaves_no_script(machine):
     assert not any(scripts)
 
 
-@pytest.mark.xfail(
-    reason="a test with generated calls may hang if a command gives one of the machine's own large"
-    " ids to a loop in C, as in `sum(range(int(id)))`; limit the count, or give your own commands",
-    raises=pytest.fail.Exception,
-)
 def test_an_id_bounds_no_loop_in_c():
     class Sums(Journal):
         @command
-        def total(self) -> None:
-            if self.target > 10**9:
-                pytest.fail("`sum(range(self.target))` would never end")
+        def total(self) -> int:
+            return sum(islice(range(self.target), 2_000_000))  # so that a failure is no hang
 
-    list(Scripts(Sums, 10, advances_time=False))
+    scripts = Scripts(Sums, 10, advances_time=False)
+
+    list(scripts)
+
+    assert {"total"} == scripts.tally.interrupted
+    assert "range" not in globals()
 
 
 @pytest.mark.xfail(
-    reason="a test with generated calls may take many minutes if a command that needs an id stores"
-    " an item for each hour that has passed; limit the items, or give your own commands",
-    raises=AssertionError,
+    reason="a command that never returns from one C function, as in `2**huge` or a loop of"
+    " `itertools`, hangs the test that reaches it, as it would hang a node; limit the number",
+    raises=pytest.fail.Exception,
 )
-def test_calls_below_the_limit_build_no_huge_state():
-    class Bills(Leases, effects=True):
-        hours: list[int]
+def test_a_loop_in_c_without_a_range_is_interrupted():
+    with pytest.raises(TooMuchWork):
+        call_with_work_limit(lambda: sum(repeat(1, 2_000_000)))
 
-        @command
-        def charge(self, lease: str) -> None:
-            self.hours.extend(range((self.now_ms - self.paid_until_ms[lease]) // 3_600_000))
-            self.paid_until_ms[lease] = self.now_ms
 
-    adapter = ClassAdapter(Bills())
-    for script in Scripts(Bills, 6, advances_time=True):  # a cluster also applies several
-        for step in script:
-            adapter.apply(step)
-            assert len(adapter.hours) < 10_000
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda: (10**11 in range(10**12), -1 in range(10**12), 2.0 in range(10**12)),
+        lambda: next(port for port in range(1_024, 2**32) if port % 7 == 0),
+        lambda: (len(range(10**12)), range(10**12)[-1], range(10**12)[5:9], range(10**12).stop),
+        lambda: (range(10**12).index(10**11), next(reversed(range(10**12))), bool(range(2**80))),
+        lambda: (isinstance(range(3), range), isinstance(range(10**12), range)),
+        lambda: ({range(10**12)} == {range(10**12)}, repr(range(10**12))),
+        lambda: Random(0).sample(range(10**12), 3),
+        lambda: [sum(range(400_000)) for _ in range(3)],
+        lambda: [range(3) for _ in range(20_000)],
+    ],
+)
+def test_a_long_range_works_as_usual_while_few_of_its_items_are_read(use):
+    assert use() == call_with_work_limit(use)
+
+
+def test_a_range_that_outlives_its_call_has_no_limit():
+    assert sum(range(600_000)) == sum(call_with_work_limit(lambda: range(600_000)))
+
+
+def test_a_modules_own_name_range_is_kept(monkeypatch):
+    monkeypatch.setitem(globals(), "range", "its own")
+
+    assert "its own" == call_with_work_limit(lambda: range)
+    assert "its own" == globals()["range"]
 
 
 def test_a_loop_that_only_a_stand_in_prolongs_causes_no_notice():

@@ -40,6 +40,15 @@ class Scripts(Sequence[Sequence[bytes]]):
         """Yield the scripts. The inherited method would hide an `IndexError` of the explorer."""
         return (self[index] for index in range(self._count))
 
+    def can_be_shuffled(self) -> bool:
+        """Write all scripts, and return whether a cluster may repeat their steps in any order.
+
+        A cluster of `check_machine` compares the whole state after each command, so any bulk is too
+        much.
+        """
+        list(self)
+        return not (self._explorer.has_given_up or self._explorer.bulk_bytes)
+
     @property
     def tally(self) -> Tally:
         """The outcomes of the calls that the explorer has tried."""

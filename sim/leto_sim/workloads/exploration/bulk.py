@@ -1,0 +1,66 @@
+"""The *bulk* of a script: the size of its state, if that is large only because it passes ids.
+
+The time of a test grows with the state. A command that literal calls never reach may store
+thousands of items, and turn a test of seconds into one of many minutes. A state that literal calls
+build too is no bulk, because a test without scripts would be just as slow.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import Final
+
+from leto.replicated import Machine
+from leto_sim.workloads.exploration.scratch import MachineFailed, Scratch
+from leto_sim.workloads.exploration.work_limit import TooMuchWork
+from leto_sim.workloads.references import build_step
+from leto_sim.workloads.slots import InvalidArgument
+
+_BULK_BYTES_MIN: Final = 4_000  # a script of an ordinary machine stores less
+SCRIPT_BULK_BYTES_MAX: Final = 16_000  # a script with more ends
+_BULK_BYTES_MAX: Final = 200_000  # so only a single call can reach this
+_LITERAL_FACTOR: Final = 2
+
+
+class BulkMeter:
+    """The bulk of one script, from a second machine that gets its calls without their references.
+
+    Attributes:
+        size_bytes: The bulk when it was last measured, or 0.
+    """
+
+    def __init__(self, factory: Callable[[], Machine], scratch: Scratch) -> None:
+        self.size_bytes = 0
+        self._factory, self._scratch = factory, scratch
+        self._pending: list[tuple[str, Mapping[str, object], int]] = []
+        self._threshold_bytes = max(_BULK_BYTES_MIN, _LITERAL_FACTOR * scratch.size_bytes_max)
+
+    def on_change(self, name: str, literals: Mapping[str, object]) -> None:
+        """Record a call that has changed the script's machine, or raise `TooMuchWork`."""
+        self._pending.append((name, literals, self._scratch.now_ms))
+        if self._scratch.size_bytes_max <= self._threshold_bytes:
+            return
+        if (size_bytes := self._scratch.measure()) <= self._threshold_bytes:
+            return
+        allowed_bytes = _LITERAL_FACTOR * self._measure_literal_calls()
+        if size_bytes > allowed_bytes:
+            self.size_bytes = size_bytes
+        if self.size_bytes > _BULK_BYTES_MAX:
+            raise TooMuchWork
+        self._threshold_bytes = max(allowed_bytes, self.size_bytes and SCRIPT_BULK_BYTES_MAX)
+
+    def _measure_literal_calls(self) -> int:
+        literal = self._literal
+        with suppress(MachineFailed):  # these calls are in no script that could report it
+            while self._pending:
+                name, arguments, literal.now_ms = self._pending.pop(0)
+                with suppress(InvalidArgument):
+                    step = build_step(literal.table, name, arguments, {})
+                    if call := step.resolve(literal.table, literal.places):
+                        literal.apply(call)
+            literal.measure()
+        return literal.size_bytes_max
+
+    @cached_property
+    def _literal(self) -> Scratch:
+        return Scratch(self._factory)

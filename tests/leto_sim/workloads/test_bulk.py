@@ -1,0 +1,101 @@
+"""Calls that pass ids build no state that makes a test take minutes."""
+
+import pytest
+
+from leto.replicated import Machine, command
+from leto_sim import Invariant, MachineBroken, check_machine, simulate
+from leto_sim.api.machine_check.scripts import Scripts
+from leto_sim.reports.notices import collectors
+
+pytestmark = pytest.mark.extended
+
+
+class Bills(Machine):
+    """Only the id of a lease makes the state grow."""
+
+    leases: list[str]
+    items: list[int]
+
+    @command
+    def grant(self) -> str:
+        self.leases.append(f"lease {len(self.leases)}")
+        return self.leases[-1]
+
+    @command
+    def charge(self, lease: str) -> None:
+        if lease in self.leases:
+            self.items.extend(self._new_items())
+        if len(self.items) > 10_000 + len(self._new_items()):
+            pytest.fail("the state is huge")  # unlike an `Exception`, this is no result
+
+    def _new_items(self):
+        return range(700)
+
+
+class BillsWithEffects(Bills, effects=True):
+    pass
+
+
+def take_notices():
+    notices = [notice for source in collectors[-1].values() for notice in source]
+    collectors[-1].clear()
+    return "\n".join(notices)
+
+
+@pytest.mark.parametrize("machine", [Bills, BillsWithEffects])
+def test_check_machine_passes_ids_but_builds_no_huge_state(machine):
+    report = check_machine(machine, seeds=[0, 1], examples=8)
+
+    assert report.commands["charge"].changed > 0
+
+
+def test_check_machine_still_finds_a_mistake_that_needs_ids():
+    def has_two_charges_at_most(cluster):
+        assert all(len(node.machine.items) <= 1_400 for node in cluster.running)
+
+    with pytest.raises(MachineBroken, match="charge"):
+        check_machine(Bills, examples=8, invariants=[Invariant("few", has_two_charges_at_most)])
+
+
+@pytest.mark.parametrize("machine", [Bills, BillsWithEffects])
+def test_simulate_says_that_it_passes_no_ids(machine):
+    simulate(machine, events=3_000).raise_if_violated()
+
+    assert f"{machine.__name__} grows too fast" in take_notices()
+
+
+def test_one_call_that_stores_a_huge_state_ends_the_exploration():
+    class Huge(Bills):
+        def _new_items(self):
+            return range(50_000)
+
+    scripts = Scripts(Huge, 2, advances_time=False)
+
+    assert not any(scripts)
+    assert {"charge"} == scripts.tally.interrupted
+
+
+@pytest.mark.parametrize("has_effects", [False, True])
+def test_a_state_that_literal_calls_build_too_keeps_its_scripts(has_effects):
+    class Shows(Machine, effects=has_effects):
+        seats: dict[str, list[str]]
+
+        @command
+        def open(self, title: str) -> str:
+            self.seats[show := f"{title[:3]} {len(self.seats)}"] = ["free"] * 500
+            return show
+
+        @command
+        def book(self, show: str, seat: int) -> None:
+            self.seats[show][seat] = "taken"
+
+    assert Scripts(Shows, 4, advances_time=False).can_be_shuffled()
+
+
+def test_a_value_that_is_replaced_again_and_again_counts_once():
+    class Replaces(BillsWithEffects):
+        @command
+        def charge(self, lease: str) -> None:
+            self.items = [self.leases.index(lease)] * 500
+
+    assert Scripts(Replaces, 4, advances_time=False).can_be_shuffled()
