@@ -31,6 +31,7 @@ from leto_sim.checkers.machine_state import MachineState
 from leto_sim.faults import ChangeMembers, InvalidChange, Victim
 from leto_sim.nemesis.operator import MEMBERS_MAX, Operator, Survivor, can_lead
 from leto_sim.systems.cores.cluster import CoreCluster, CoreHost, make_member
+from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 
 IMPOSSIBLE_REFUSED: Final = "invalid membership changes are rejected"
@@ -54,6 +55,7 @@ class NodeOperator(Operator[CoreHost]):
         self._round_us: Micros = cluster.scenario.config.election_timeout_min_us // 2
         super().__init__(cluster, round_us=self._round_us)
         self._cluster = cluster
+        self._learners_rng = stream(cluster.seed, "learners of a recovery")
         self._queue: deque[Changes] = deque()
         # How many items at the end of the queue replace lost disks.
         self._queued_replacement_count = 0
@@ -340,10 +342,17 @@ class NodeOperator(Operator[CoreHost]):
             if node_id in known_ids and str(node_id) not in lost
         )
         request_id = self._cluster.new_request_id()
-        self._pending_recoveries += 1
-        process.request(
-            ConfigurationForced(request_id, survivors), {request_id: self._on_recovery_outcome}
+        # Half of the requests give the other learners no vote, as a server does for jobs.
+        learners = tuple(
+            member.node_id
+            for member in process.status.configuration.members
+            if member.role is MemberRole.LEARNER
+            and member.node_id in {*survivors} - {process.node_id}
         )
+        learners = self._learners_rng.choice((learners, ()))
+        event = ConfigurationForced(request_id, survivors, learners=learners)
+        self._pending_recoveries += 1
+        process.request(event, {request_id: self._on_recovery_outcome})
 
     def _on_recovery_outcome(self, outcome: Outcome | None) -> None:
         """Count a recovery request as answered, and record coverage if a live quorum blocked it."""
