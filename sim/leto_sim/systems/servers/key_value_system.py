@@ -6,7 +6,7 @@ from typing import Any, Final, get_args
 
 from leto.kv import KeyValueMachine
 from leto.raft.types import Index
-from leto.resp import Reply, Request
+from leto.resp import Reply, Request, Simple
 from leto_sim import faults
 from leto_sim.runs.cluster_system import SAME_CONTENT
 from leto_sim.systems.servers.checks.history import History
@@ -126,7 +126,12 @@ class KeyValueSystem(ServerSystem):
             # A snapshot may have spread the wrong value. In a tie of voters, no node is repaired.
             return len(set(values.values())) == 1 or 2 * votes.count(b"wrong") == len(votes)
 
-        self.command((b"RAFT", b"COMPARE"), None, lambda _: None)
+        def repeat_if_equal(reply: Reply) -> None:
+            # The request may have joined a comparison that began before the corruption.
+            if isinstance(reply, Simple) and reply.text.startswith("Equal"):
+                self.command((b"RAFT", b"COMPARE"), None, lambda _: None)
+
+        self.command((b"RAFT", b"COMPARE"), None, repeat_if_equal)
         self.run_until(
             is_repaired, f"{format_key(CORRUPTED_KEY)}, which differs on one node, is not repaired"
         )
