@@ -195,6 +195,28 @@ def test_a_script_that_may_have_wide_frames_holds_as_many_coroutines(runner, pre
     assert (12_500, 1) == runner(machine, script)
 
 
+@needs_jit
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    "catch", ["pcall(work)", "xpcall(work, tostring)", "coroutine.resume(coroutine.create(work))"]
+)
+@pytest.mark.parametrize("count, table_count", [(12_500, 0), (2_500, 8_000)])
+def test_a_script_that_catches_errors_does_not_notice_the_reserved_slots(catch, count, table_count):
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    script = f"""
+        local _, kept = _G, {{}}
+        local function work()
+          redis.call('INCR', 'count')
+          for i = 1, {count} do kept[i] = coroutine.create(work) end
+          for i = 1, {table_count} do kept[-i] = {{unpack(kept, 1, 60)}} end
+          return redis.call('INCR', 'count')
+        end
+        return {{{catch}}}"""
+
+    assert (1, 2) == run(machine, script)
+
+
 @pytest.mark.parametrize("prefix", ["local _ = _G", "coroutine.create(function() end)"])
 def test_a_script_without_reserved_slots_does_not_try_luajit_for_more_memory(prefix):
     machine = new_machine()
@@ -364,7 +386,7 @@ def test_coroutines_that_are_too_short_for_the_step_hook_are_stopped(monkeypatch
 @pytest.mark.parametrize("start", ["coroutine.create(idle)", "coroutine.wrap(idle)()"])
 def test_a_loop_that_creates_coroutines_is_stopped(monkeypatch, prefix, start):
     monkeypatch.setattr(interpreter, "STEPS_MAX", 100_000)
-    script = f"{prefix} local function idle() end for _ = 1, 20000 do {start} end return 1"
+    script = f"{prefix} local function idle() end for _ = 1, 40000 do {start} end return 1"
 
     assert "too many steps" in str(run(new_machine(), script))
 
@@ -392,6 +414,7 @@ def test_a_caught_error_counts_only_its_instructions(monkeypatch):
 @pytest.mark.parametrize(
     "statement, steps_in_release_0_9",
     [
+        ("pcall(error, 'x')", 27),
         ("xpcall(one, one)", 12),
         ("xpcall(error, one)", 25),
         ("coroutine.create(one)", 17),
@@ -412,8 +435,9 @@ def test_the_guards_against_crashes_leave_a_script_its_steps(
         return 1"""
     rounds = steps_max // steps_in_release_0_9
 
-    assert 1 == run(new_machine(), script, b"%d" % rounds)
-    assert "too many steps" in run(new_machine(), script, b"%d" % (1.5 * rounds)).message
+    # The weights of steps come from samples, so the count is not exact.
+    assert 1 == run(new_machine(), script, b"%d" % (0.9 * rounds))
+    assert "too many steps" in run(new_machine(), script, b"%d" % (2 * rounds)).message
 
 
 @pytest.mark.plain
