@@ -167,7 +167,7 @@ class HostProcess:
             running = [other.incarnation for other in host.processes if other.incarnation]
             for process in running if len(running) > 1 else ():
                 kernel.stalls.on_host_shared(process)
-                if kernel.stalls.needs_file_points:
+                if kernel.stalls.can_stall_at_files:
                     kernel.add_file_points()
 
     def end(self, *, loses_power: bool) -> Process | None:
