@@ -47,6 +47,7 @@ def test_check_machine_passes_ids_but_builds_no_huge_state(machine):
     report = check_machine(machine, seeds=[0, 1], examples=8)
 
     assert report.commands["charge"].changed > 0
+    assert "the runs with faults went on without passing ids" in take_notices()
 
 
 def test_check_machine_still_finds_a_mistake_that_needs_ids():
@@ -61,7 +62,7 @@ def test_check_machine_still_finds_a_mistake_that_needs_ids():
 def test_simulate_says_that_it_passes_no_ids(machine):
     simulate(machine, events=3_000).raise_if_violated()
 
-    assert f"{machine.__name__} grows too fast" in take_notices()
+    assert f"{machine.__name__} stores or returns too much" in take_notices()
 
 
 def test_one_call_that_stores_a_huge_state_ends_the_exploration():
@@ -89,7 +90,7 @@ def test_a_state_that_literal_calls_build_too_keeps_its_scripts(has_effects):
         def book(self, show: str, seat: int) -> None:
             self.seats[show][seat] = "taken"
 
-    assert Scripts(Shows, 4, advances_time=False).can_be_shuffled()
+    assert 1 == Scripts(Shows, 4, advances_time=False).seed_interval
 
 
 def test_a_value_that_is_replaced_again_and_again_counts_once():
@@ -98,4 +99,25 @@ def test_a_value_that_is_replaced_again_and_again_counts_once():
         def charge(self, lease: str) -> None:
             self.items = [self.leases.index(lease)] * 500
 
-    assert Scripts(Replaces, 4, advances_time=False).can_be_shuffled()
+    assert 1 == Scripts(Replaces, 4, advances_time=False).seed_interval
+
+
+def test_some_clusters_still_pass_ids_that_store_an_ordinary_record():
+    class Audited(Bills):
+        def _new_items(self):
+            return range(60)  # 170 bytes
+
+    assert 1 < Scripts(Audited, 4, advances_time=False).seed_interval < 10
+
+
+@pytest.mark.parametrize("count, interrupted", [(20_000, set()), (200_000, {"charge"})])
+def test_a_large_result_counts_like_a_large_state(count, interrupted):
+    class Reports(Bills):
+        @command
+        def charge(self, lease: str) -> list[int]:
+            return [self.leases.index(lease)] * count
+
+    scripts = Scripts(Reports, 2, advances_time=False)
+
+    assert scripts.seed_interval is None
+    assert interrupted == scripts.tally.interrupted

@@ -173,6 +173,23 @@ def test_a_long_range_works_as_usual_while_few_of_its_items_are_read(use):
     assert use() == call_with_work_limit(use)
 
 
+@pytest.mark.xfail(
+    reason="generated calls pass no large id to a command that tests `id in range(limit)`, and a"
+    " notice calls it untested; write `0 <= id < limit`",
+    raises=AssertionError,
+)
+def test_an_id_reaches_a_command_that_looks_for_it_in_a_range():
+    class Validates(Journal):
+        @command
+        def follow(self, version: int) -> None:
+            if version in range(2**63) and version == self.version:
+                self.target += 1
+
+    list(scripts := Scripts(Validates, 2, advances_time=False))
+
+    assert scripts.counts["follow"].changed
+
+
 def test_a_range_that_outlives_its_call_has_no_limit():
     assert sum(range(600_000)) == sum(call_with_work_limit(lambda: range(600_000)))
 

@@ -9,6 +9,7 @@ from leto_sim.api.machine_check.classes import ClassFactory, command_call_strate
 from leto_sim.api.machine_check.own_strategies import fixed_slots
 from leto_sim.reports.command_notices import publish_tally
 from leto_sim.workloads.classes import cluster_commands, public_commands
+from leto_sim.workloads.exploration.bulk import BULK_BYTES_MIN
 from leto_sim.workloads.exploration.explorer import CommandCounts, Explorer
 from leto_sim.workloads.tally import Tally
 
@@ -40,14 +41,17 @@ class Scripts(Sequence[Sequence[bytes]]):
         """Yield the scripts. The inherited method would hide an `IndexError` of the explorer."""
         return (self[index] for index in range(self._count))
 
-    def can_be_shuffled(self) -> bool:
-        """Write all scripts, and return whether a cluster may repeat their steps in any order.
+    @cached_property
+    def seed_interval(self) -> int | None:
+        """The interval of the seeds whose clusters repeat the steps at random; None if none may.
 
-        A cluster of `check_machine` compares the whole state after each command, so any bulk is too
-        much.
+        A cluster of `check_machine` compares the whole state after each command. So the larger the
+        bulk of all scripts is, the fewer clusters get them.
         """
         list(self)
-        return not (self._explorer.has_given_up or self._explorer.bulk_bytes)
+        if self._explorer.has_given_up or self._explorer.is_too_bulky:
+            return None
+        return max(1, 2 * self._explorer.bulk_bytes // BULK_BYTES_MIN)
 
     @property
     def tally(self) -> Tally:

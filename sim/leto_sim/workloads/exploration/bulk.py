@@ -1,6 +1,6 @@
-"""The *bulk* of a script: the size of its state, if that is large only because it passes ids.
+"""The *bulk* of a script: the size of its state or a result, if only passing ids makes it large.
 
-The time of a test grows with the state. A command that literal calls never reach may store
+The time of a test grows with both. A command that literal calls never reach may store or return
 thousands of items, and turn a test of seconds into one of many minutes. A state that literal calls
 build too is no bulk, because a test without scripts would be just as slow.
 """
@@ -16,9 +16,9 @@ from leto_sim.workloads.exploration.work_limit import TooMuchWork
 from leto_sim.workloads.references import build_step
 from leto_sim.workloads.slots import InvalidArgument
 
-_BULK_BYTES_MIN: Final = 4_000  # a script of an ordinary machine stores less
-SCRIPT_BULK_BYTES_MAX: Final = 16_000  # a script with more ends
-_BULK_BYTES_MAX: Final = 200_000  # so only a single call can reach this
+BULK_BYTES_MIN: Final = 4_000  # smaller sizes cost little, and are not measured
+SCRIPT_BULK_BYTES_MAX: Final = 16_000  # a script ends as soon as its bulk is larger
+_BULK_BYTES_MAX: Final = 200_000  # a call that exceeds even this has done too much work
 _LITERAL_FACTOR: Final = 2
 
 
@@ -26,14 +26,14 @@ class BulkMeter:
     """The bulk of one script, from a second machine that gets its calls without their references.
 
     Attributes:
-        size_bytes: The bulk when it was last measured, or 0.
+        size_bytes: The largest bulk that has been measured, or 0.
     """
 
     def __init__(self, factory: Callable[[], Machine], scratch: Scratch) -> None:
         self.size_bytes = 0
         self._factory, self._scratch = factory, scratch
         self._pending: list[tuple[str, Mapping[str, object], int]] = []
-        self._threshold_bytes = max(_BULK_BYTES_MIN, _LITERAL_FACTOR * scratch.size_bytes_max)
+        self._threshold_bytes = max(BULK_BYTES_MIN, _LITERAL_FACTOR * scratch.size_bytes_max)
 
     def on_change(self, name: str, literals: Mapping[str, object]) -> None:
         """Record a call that has changed the script's machine, or raise `TooMuchWork`."""
@@ -44,10 +44,18 @@ class BulkMeter:
             return
         allowed_bytes = _LITERAL_FACTOR * self._measure_literal_calls()
         if size_bytes > allowed_bytes:
-            self.size_bytes = size_bytes
-        if self.size_bytes > _BULK_BYTES_MAX:
+            self._record(size_bytes)
+        self._threshold_bytes = max(allowed_bytes, size_bytes + BULK_BYTES_MIN)
+
+    def on_response_to_ids(self, response: bytes) -> None:
+        """Record the response to a call that has passed ids, or raise `TooMuchWork`."""
+        if len(response) > self._threshold_bytes:
+            self._record(len(response))
+
+    def _record(self, size_bytes: int) -> None:
+        if size_bytes > _BULK_BYTES_MAX:
             raise TooMuchWork
-        self._threshold_bytes = max(allowed_bytes, self.size_bytes and SCRIPT_BULK_BYTES_MAX)
+        self.size_bytes = max(self.size_bytes, size_bytes)
 
     def _measure_literal_calls(self) -> int:
         literal = self._literal

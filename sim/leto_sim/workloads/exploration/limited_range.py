@@ -1,6 +1,6 @@
 """A replacement for `range`, through which the work limit reaches a loop such as `sum(range(n))`.
 
-Only iteration is limited, so a command may still test `port in range(2**32)`, or leave a long loop
+Only iteration is limited, so a command may still index a long range, or leave its loop
 early. A short range is a real one.
 """
 

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple, cast
 
 from leto.replicated import Machine
 from leto_sim.workloads.classes import cluster_commands, public_commands
-from leto_sim.workloads.exploration.bulk import SCRIPT_BULK_BYTES_MAX
 from leto_sim.workloads.exploration.explorer import EVEN, Explorer
 from leto_sim.workloads.random_calls import draw_calls
 from leto_sim.workloads.references import Step, decode_step
@@ -70,9 +69,8 @@ def _explore(factory: Callable[[], Machine], seed: int, *, advances_time: bool) 
         for _ in range(_SCRIPTS):
             for step in explorer.write_script():
                 steps.setdefault(decode_step(step).name, []).append(step)
-    # Clients would repeat the steps far beyond the size at which their script has ended.
-    explorer.tally.stores_too_much = explorer.bulk_bytes > SCRIPT_BULK_BYTES_MAX
-    if explorer.has_given_up or explorer.tally.stores_too_much:
+    explorer.tally.is_too_bulky = explorer.is_too_bulky
+    if explorer.has_given_up or explorer.is_too_bulky:
         return _Exploration({}, explorer.tally)
     for name, counts in explorer.counts.items():
         if counts.changed < _CHANGES_MIN and explorer.near_misses[name]:
