@@ -135,8 +135,12 @@ class SplitBrain:
                 return _Verdict.BELIEVED
             outcome = yield from wait_for(self._request_read)
             if self._is_member() and isinstance(outcome, Readable):
-                return _Verdict.REFUTED
+                # A JOIN may have succeeded during the read, with the sender on the same side.
+                return _Verdict.OUTDATED if self._is_accepted_by(sender_id) else _Verdict.REFUTED
             must_wait = True
+
+    def _is_accepted_by(self, node_id: NodeId) -> bool:
+        return self._status.leader == node_id or self._links.is_up(node_id)
 
     def _is_member(self) -> bool:
         return self._status.configuration.member(self._status.node_id) is not None
