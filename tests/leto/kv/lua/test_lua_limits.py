@@ -402,9 +402,9 @@ def test_each_caught_error_checks_the_clock_once_single_instructions_can_be_slow
 
 @pytest.mark.plain
 def test_a_caught_error_counts_only_its_instructions(monkeypatch):
-    monkeypatch.setattr(interpreter, "STEPS_MAX", 100_000)
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 2_000_000)
     machine = new_machine()
-    script = "for _ = 1, 3300 do pcall(error, 'x') end return 1"  # release 0.9 counts 27 steps each
+    script = "for _ = 1, 66000 do pcall(error, 'x') end return 1"  # 27 steps each in release 0.9
 
     assert [1] * 5 == [run(machine, script) for _ in range(5)]
 
