@@ -440,6 +440,28 @@ def test_the_guards_against_crashes_leave_a_script_its_steps(
     assert "too many steps" in run(new_machine(), script, b"%d" % (2 * rounds)).message
 
 
+@needs_jit
+@pytest.mark.extended
+@pytest.mark.plain
+@pytest.mark.parametrize(
+    "statement, steps_in_lua_5_1",
+    [("coroutine.resume(thread)", 29), ("generate()", 27)],
+)
+def test_a_script_that_starts_again_in_luajit_keeps_its_steps(
+    monkeypatch, statement, steps_in_lua_5_1
+):
+    monkeypatch.setattr(interpreter, "STEPS_MAX", steps_max := 4_000_000)
+    script = f"""{IN_LUAJIT}
+        local function ones() while true do coroutine.yield(1) end end
+        local thread, generate = coroutine.create(ones), coroutine.wrap(ones)
+        for _ = 1, tonumber(ARGV[1]) do {statement} end
+        return 1"""
+    rounds = steps_max // steps_in_lua_5_1
+
+    assert 1 == run(new_machine(), script, b"%d" % (0.9 * rounds))
+    assert "too many steps" in run(new_machine(), script, b"%d" % (2 * rounds)).message
+
+
 @pytest.mark.plain
 def test_errors_that_were_caught_before_a_pause_do_not_count(monkeypatch):
     monkeypatch.setattr(interpreter, "STEPS_MAX", 50_000)
@@ -550,6 +572,30 @@ def test_a_resume_with_too_many_arguments_leaves_no_reserve(count):
         for i = 11, 20 do ballast[i] = ballast[1] .. i end"""
 
     assert "too much memory" in str(run(machine, USE_MOST_MEMORY + script))
+
+
+@pytest.mark.extended
+def test_a_step_hook_that_fails_during_a_resume_leaves_no_reserve():
+    machine = new_machine()
+    machine.sandbox.set_free_memory(0)
+    # The hook fails at this depth, and the padding moves it to each instruction of `resume`.
+    script = f"""
+        local thread = coroutine.create(function() end)
+        local function descend(depth)
+          if depth > 0 then pcall(descend, depth - 1) return end
+          for _ = 1, tonumber(ARGV[1]) do end
+          pcall(coroutine.resume, thread, {numbers(18)})
+        end
+        descend(196)
+        for i = 11, 18 do ballast[i] = ballast[1] .. i end
+        ballast = nil
+        collectgarbage()"""
+
+    replies = [
+        run(machine, USE_MOST_MEMORY + script, b"%d" % padding) for padding in range(0, 180, 3)
+    ]
+
+    assert all("too much memory" in str(reply) for reply in replies)
 
 
 # Calls `cmsgpack.unpack` below `depth` frames. Its results need the room of 45 further frames.
