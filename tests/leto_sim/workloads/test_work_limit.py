@@ -2,9 +2,10 @@
 
 import gc
 import sys
+from contextlib import suppress
 from copy import deepcopy
 from importlib import import_module
-from itertools import islice, repeat
+from itertools import count, islice, repeat
 from random import Random
 
 import pytest
@@ -228,6 +229,77 @@ def test_an_import_is_no_work_but_what_follows_it_is(tmp_path, monkeypatch):
     call_with_work_limit(import_and_spin, 1)
     with pytest.raises(TooMuchWork):
         call_with_work_limit(import_and_spin, 50_000)
+
+
+@pytest.fixture
+def lazy_tables(tmp_path, monkeypatch):
+    """A library with two tables, each of which it fills on first use, and not atomically."""
+    (tmp_path / "lazy_tables.py").write_text(
+        "SIZE, TABLES = 60_000, {'zones': {}, 'prices': {}}\n"
+        "def look_up(name, code):\n"
+        "    if not TABLES[name]:\n"
+        "        for each in range(SIZE):\n"
+        "            TABLES[name][each] = each % 7\n"
+        "    return TABLES[name][SIZE - 1 - abs(code) % 10]\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    yield import_module("lazy_tables")
+    del sys.modules["lazy_tables"]
+
+
+@pytest.mark.parametrize("has_effects", [False, True])
+@pytest.mark.parametrize("first_id", [0, 10**15], ids=["small ids", "large ids"])
+def test_a_set_up_on_first_use_is_completed_and_changes_no_script(
+    lazy_tables, has_effects, first_id
+):
+    class Parcels(Machine, effects=has_effects):
+        zones: dict[int, int]
+        income: int = 0
+
+        @command
+        def send(self) -> int:
+            self.zones[parcel := first_id + len(self.zones)] = 0
+            self.zones[parcel] = lazy_tables.look_up("zones", parcel)
+            return parcel
+
+        @command
+        def charge(self, parcel: int) -> None:
+            self.income += lazy_tables.look_up("prices", self.zones[parcel])
+
+    def explore():
+        scripts = Scripts(Parcels, 2, advances_time=False)
+        return list(scripts), scripts.counts
+
+    cold, warm = explore(), explore()
+
+    assert [60_000] * 2 == [len(table) for table in lazy_tables.TABLES.values()]
+    assert all(cold[0])
+    assert warm == cold
+
+
+@pytest.mark.xfail(
+    reason="a generated call interrupts a library that needs over two million lines to set itself"
+    " up on first use, and may leave it incomplete; use the library once before the test",
+    raises=AssertionError,
+)
+def test_a_very_long_set_up_is_completed(lazy_tables):
+    lazy_tables.SIZE = 1_100_000
+
+    with suppress(TooMuchWork):
+        call_with_work_limit(lazy_tables.look_up, "zones", 0)
+
+    assert lazy_tables.SIZE == len(lazy_tables.TABLES["zones"])
+
+
+def test_a_loop_in_a_method_of_the_machine_is_interrupted_early():
+    class CatchesUp(Machine):
+        def catch_up(self):
+            for done in count():
+                if done > 50_000:
+                    pytest.fail("the loop went on, although each round could take longer")
+
+    with pytest.raises(TooMuchWork):
+        call_with_work_limit(CatchesUp().catch_up)
 
 
 def test_the_calls_within_a_library_are_work():

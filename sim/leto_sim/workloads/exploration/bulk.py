@@ -18,8 +18,8 @@ from leto_sim.workloads.slots import InvalidArgument
 
 BULK_BYTES_MIN: Final = 4_000  # smaller sizes cost little, and are not measured
 SCRIPT_BULK_BYTES_MAX: Final = 16_000  # a script ends as soon as its bulk is larger
-_BULK_BYTES_MAX: Final = 200_000  # a call that exceeds even this has done too much work
-_LITERAL_FACTOR: Final = 2
+BULK_BYTES_MAX: Final = 200_000  # a call that exceeds even this has done too much work
+LITERAL_FACTOR: Final = 2
 
 
 class BulkMeter:
@@ -33,7 +33,7 @@ class BulkMeter:
         self.size_bytes = 0
         self._factory, self._scratch = factory, scratch
         self._pending: list[tuple[str, Mapping[str, object], int]] = []
-        self._threshold_bytes = max(BULK_BYTES_MIN, _LITERAL_FACTOR * scratch.size_bytes_max)
+        self._threshold_bytes = max(BULK_BYTES_MIN, LITERAL_FACTOR * scratch.size_bytes_max)
 
     def on_change(self, name: str, literals: Mapping[str, object]) -> None:
         """Record a call that has changed the script's machine, or raise `TooMuchWork`."""
@@ -42,7 +42,7 @@ class BulkMeter:
             return
         if (size_bytes := self._scratch.measure()) <= self._threshold_bytes:
             return
-        allowed_bytes = _LITERAL_FACTOR * self._measure_literal_calls()
+        allowed_bytes = LITERAL_FACTOR * self._measure_literal_calls()
         if size_bytes > allowed_bytes:
             self._record(size_bytes)
         self._threshold_bytes = max(allowed_bytes, size_bytes + BULK_BYTES_MIN)
@@ -53,7 +53,7 @@ class BulkMeter:
             self._record(len(response))
 
     def _record(self, size_bytes: int) -> None:
-        if size_bytes > _BULK_BYTES_MAX:
+        if size_bytes > BULK_BYTES_MAX:
             raise TooMuchWork
         self.size_bytes = max(self.size_bytes, size_bytes)
 
@@ -64,7 +64,7 @@ class BulkMeter:
                 name, arguments, literal.now_ms = self._pending.pop(0)
                 with suppress(InvalidArgument):
                     step = build_step(literal.table, name, arguments, {})
-                    if call := step.resolve(literal.table, literal.places):
+                    if call := literal.resolve(step):
                         literal.apply(call)
             literal.measure()
         return literal.size_bytes_max

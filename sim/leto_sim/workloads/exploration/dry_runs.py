@@ -24,7 +24,7 @@ from leto_sim.workloads.exploration.stand_ins import (
     run_with_stand_ins,
     stand_in_for,
 )
-from leto_sim.workloads.exploration.work_limit import TooMuchWork
+from leto_sim.workloads.exploration.work_limit import TooMuchWork, repeat_if_late
 from leto_sim.workloads.large_numbers import MayLoop
 from leto_sim.workloads.slots import InvalidArgument, Path, with_value
 from leto_sim.workloads.twins import CannotCopy
@@ -48,6 +48,7 @@ class DryRuns:
         self._sources = sources
         self._calculated = set[tuple[str, Path]]()  # commands and roles
         self._stored = set[tuple[str, Path]]()
+        self._slow_commands = set[str]()  # a dry run has done too much work, so they get no more
 
     def could_recognize(self, choice: Choice, number: int) -> bool:
         """Return whether a dry run with this number could show that a slot recognizes its place."""
@@ -60,8 +61,10 @@ class DryRuns:
         self, scratch: Scratch, arguments: Mapping[str, Any], candidates: Sequence[Candidate]
     ) -> None:
         """Run a call with stand-ins for all candidates, and record what it recognizes."""
+        if (name := candidates[0].choice.command) in self._slow_commands:
+            return
         try:
-            stand_ins, _ = self._run(scratch, arguments, candidates)
+            stand_ins, _ = repeat_if_late(partial(self._run, scratch, arguments, candidates))
             for candidate, stand_in in zip(candidates, stand_ins, strict=True):
                 choice = candidate.choice
                 if not stand_in.has_met_equal:
@@ -70,7 +73,9 @@ class DryRuns:
                     scratch, arguments, candidates, candidate
                 ):
                     self._sources.recognize(choice)
-        except (CannotCopy, InvalidArgument, MayLoop, TooMuchWork):
+        except TooMuchWork:
+            self._slow_commands.add(name)
+        except (CannotCopy, InvalidArgument, MayLoop):
             pass  # without evidence, the slots keep their small numbers
 
     def _is_no_size(
@@ -83,7 +88,7 @@ class DryRuns:
         changed = [
             each._replace(value=_UNKNOWN) if each is examined else each for each in candidates
         ]
-        _, is_complete = self._run(scratch, arguments, changed)
+        _, is_complete = repeat_if_late(partial(self._run, scratch, arguments, changed))
         return is_complete and self.could_recognize(examined.choice, examined.value)
 
     def _run(

@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Any, Final, SupportsIndex
 
-ITEMS_MAX: Final = 500_000  # ten times the limit on lines, because a loop in C is that much faster
+ITEMS_MAX: Final = 500_000  # of a short range; a loop in C is ten times as fast as one of lines
 
 
 def limit_range(on_too_many: Callable[[], None]) -> type:
-    """Return a `range` that calls `on_too_many` when an iteration exceeds `ITEMS_MAX`."""
+    """Return a `range` that calls `on_too_many` each time that an iteration passes `ITEMS_MAX`."""
 
     class Constructor(type):
         def __call__(cls, *bounds: SupportsIndex) -> Sequence[int]:
@@ -35,11 +35,14 @@ class _LongRange(Sequence[int]):
         vars(self).update(index=numbers.index, count=numbers.count)  # the inherited ones iterate
 
     def __iter__(self) -> Iterator[int]:
-        return chain(self._numbers[:ITEMS_MAX], self._iterate_rest())
+        return chain.from_iterable(self._split())
 
-    def _iterate_rest(self) -> Iterator[int]:
-        self._on_too_many()
-        yield from self._numbers[ITEMS_MAX:]
+    def _split(self) -> Iterator[range]:
+        rest = self._numbers
+        yield rest[:ITEMS_MAX]
+        while rest := rest[ITEMS_MAX:]:
+            self._on_too_many()
+            yield rest[:ITEMS_MAX]
 
     def __reversed__(self) -> Iterator[int]:
         return iter(self[::-1])
