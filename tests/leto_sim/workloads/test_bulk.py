@@ -1,5 +1,7 @@
 """Calls that pass ids build no state that makes a test take minutes."""
 
+from typing import Literal
+
 import pytest
 
 from leto.replicated import Machine, command
@@ -63,6 +65,49 @@ def test_simulate_says_that_it_passes_no_ids(machine):
     simulate(machine, events=3_000).raise_if_violated()
 
     assert f"{machine.__name__} stores or returns too much" in take_notices()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_simulate_notices_a_state_that_multiplies_only_after_many_calls(seed):
+    class Carts(Machine):
+        items: dict[str, list[str]]
+
+        @command
+        def open(self, customer: Literal["ann", "bob", "eve"]) -> str:
+            self.items.setdefault(cart := f"cart of {customer}", [])
+            return cart
+
+        @command
+        def add(self, cart: str, item: str) -> None:
+            self.items[cart].append(item)
+
+        @command
+        def copy_items(self, cart: str, source: str) -> None:
+            if len(self.items[source]) > 1_000_000:
+                pytest.fail("the state is huge")
+            if cart != source:
+                self.items[cart].extend(self.items[source])
+
+    simulate(Carts, seed=seed).raise_if_violated()
+
+    assert "Carts stores or returns too much" in take_notices()
+
+
+def test_simulate_passes_ids_if_literal_calls_build_a_large_state_too():
+    class Archive(Bills):
+        @command
+        def grant(self) -> str:
+            self.items.extend(range(1_000))
+            self.leases.append(f"lease {len(self.leases)}")
+            return self.leases[-1]
+
+        @command
+        def charge(self, lease: str) -> None:
+            self.items[0] += self.leases.index(lease) + 1
+
+    simulate(Archive, events=100).raise_if_violated()
+
+    assert not take_notices()
 
 
 def test_one_call_that_stores_a_huge_state_ends_the_exploration():

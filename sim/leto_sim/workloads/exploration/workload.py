@@ -13,13 +13,14 @@ from typing import Final, NamedTuple, cast
 from leto.replicated import Machine
 from leto_sim.workloads.classes import cluster_commands, public_commands
 from leto_sim.workloads.exploration.explorer import EVEN, Explorer
+from leto_sim.workloads.exploration.rehearsal import builds_huge_state
 from leto_sim.workloads.random_calls import draw_calls
 from leto_sim.workloads.references import Step, decode_step
 from leto_sim.workloads.tally import Tally
 from leto_sim.world.randomness import stream
 
 _EXPLORATIONS: Final = 3
-_SCRIPTS: Final = 2  # of an exploration, which then costs about as much as the shortest run
+_SCRIPTS: Final = 2  # of an exploration, which then costs about as much as a short run
 _CHANGES_MIN: Final = 3  # a command that has made fewer also gets its near misses
 _LITERAL_CALLS: Final = 60  # of each command
 _STEPS_PER_COMMAND: Final = 48  # so a command that rarely succeeds is sent as often as any other
@@ -69,10 +70,12 @@ def _explore(factory: Callable[[], Machine], seed: int, *, advances_time: bool) 
         for _ in range(_SCRIPTS):
             for step in explorer.write_script():
                 steps.setdefault(decode_step(step).name, []).append(step)
-    explorer.tally.is_too_bulky = explorer.is_too_bulky
+    tally = explorer.tally
+    tally.is_too_bulky = explorer.is_too_bulky
     if explorer.has_given_up or explorer.is_too_bulky:
-        return _Exploration({}, explorer.tally)
+        return _Exploration({}, tally)
     for name, counts in explorer.counts.items():
         if counts.changed < _CHANGES_MIN and explorer.near_misses[name]:
             steps[name] += explorer.near_misses[name]
-    return _Exploration(steps, explorer.tally)
+    tally.is_too_bulky = builds_huge_state(factory, steps, rng)
+    return _Exploration({} if tally.is_too_bulky else steps, tally)
