@@ -42,7 +42,8 @@ try:
         jobs.put("mail")
         with app.lead("interrupted", ttl_s=3600), jobs.job(ttl_s=3600):
             print("working", flush=True)
-            time.sleep(3600)
+            while True:  # Python 3.15 can begin a sleep although a signal is pending
+                time.sleep(0.1)
 except KeyboardInterrupt:
     with opened() as (app, jobs), app.lead("interrupted"), jobs.job() as job:
         print(job.item)
