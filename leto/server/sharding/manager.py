@@ -426,7 +426,12 @@ class ShardManager:
         assert splitter is not None, "`on_boot` must have been called"
         assert self._member is not None, "`on_boot` must have been called"
         meet_commands = MeetCommands(
-            self._host, self._member.identity, self._machine, splitter, self._shared_state
+            self._host,
+            self._member.identity,
+            self._machine,
+            splitter,
+            self._shared_state,
+            self.gossip,
         )
         if not self._log.log_clock.is_leader_clock_running:
             on_reply(errors.LOADING)  # this leader may not have applied the last split yet

@@ -30,7 +30,7 @@ from leto.server.host.tasks import Operation, Task, sleep, start_task, wait_for,
 from leto.server.log.members.probe import Probe
 from leto.server.settings import CLIENT_PORT
 from leto.server.sharding.connection import ANY_SHARD
-from leto.server.sharding.gossip import fetch_report
+from leto.server.sharding.gossip import ShardGossip, fetch_report
 from leto.server.sharding.gossip_report import GossipReport
 from leto.server.sharding.meet_plan import (
     MeetRejected,
@@ -89,6 +89,7 @@ class MeetCommands:
     _machine: KeyValueMachine
     _splitter: ShardSplitter  # writes the shard map
     _shared_state: SharedStateSync
+    _gossip: ShardGossip
 
     def serve_alone(self, on_reply: ReplyCallback) -> None:
         """Serve RAFT SERVE: let a restored shard serve its slots without meeting another shard.
@@ -142,7 +143,7 @@ class MeetCommands:
             return (yield from self._store_rows(report.rows))
         self._check_same_cluster(request, ours, theirs)
         if ours.is_alone:
-            return (yield from self._join_as_newcomer(request, theirs))
+            return (yield from self._join_as_newcomer(request, theirs, report))
         if theirs.is_alone:
             return (yield from self._admit_newcomer(request, theirs.shard_map))
         joined_map = ShardMap((*ours.shard_map.rows, *theirs.shard_map.rows), 0)
@@ -207,8 +208,12 @@ class MeetCommands:
             )
         raise MeetRejected(reason)
 
-    def _survey(self, shard_map: ShardMap) -> Task[Survey | ErrorReply]:
-        """Ask every node in a map which shards are alive, before a newcomer replaces one."""
+    def _survey(self, shard_map: ShardMap, known: GossipReport) -> Task[Survey | ErrorReply]:
+        """Ask every node in a map which shards are alive, before a newcomer replaces one.
+
+        The `known` report, of one of these nodes, counts too. Otherwise all shards would seem lost
+        if this node's own network failed now.
+        """
         responses = yield from wait_for_all(
             [
                 self._fetching_report(node.inner_address, shard.shard_id)
@@ -218,13 +223,15 @@ class MeetCommands:
         )
         if not responses:
             return _SHARD_STILL_STARTING
-        reports = [response for response in responses if isinstance(response, GossipReport)]
+        reports = [each for each in (*responses, known) if isinstance(each, GossipReport)]
         # This node may have lost its leadership meanwhile.
         return self._splitter.check_can_write_shard_map() or _summarize_reports(shard_map, reports)
 
-    def _join_as_newcomer(self, request: _MeetRequest, theirs: MeetSide) -> Task[Reply]:
+    def _join_as_newcomer(
+        self, request: _MeetRequest, theirs: MeetSide, their_report: GossipReport
+    ) -> Task[Reply]:
         """Store a map in which this restored shard has taken its slots in the other side's map."""
-        survey = yield from self._survey(theirs.shard_map)
+        survey = yield from self._survey(theirs.shard_map, their_report)
         if isinstance(survey, ErrorReply):
             return survey
         own_map, held_slots = self._splitter.shard_map, self._machine.stored_shard_map.held_slots
@@ -237,7 +244,7 @@ class MeetCommands:
 
     def _admit_newcomer(self, request: _MeetRequest, newcomer_map: ShardMap) -> Task[Reply]:
         """Store a map in which the restored shard at the other side has taken its slots."""
-        survey = yield from self._survey(self._splitter.shard_map)
+        survey = yield from self._survey(self._splitter.shard_map, self._gossip.build_report())
         if isinstance(survey, ErrorReply):
             return survey
         assert newcomer_map.own_shard is not None, (
