@@ -472,6 +472,9 @@ class DisasterWalk(Walk):
         self._repeat_until_true(
             lambda: datacenter.execute(machine.address, command) == OK, "RAFT MEET is rejected"
         )
+        # Until gossip has reached the other shards, the lost one seems to need another replacement.
+        self._wait_until_cuts_end()
+        self._settle()
 
     def _repeat_until_true(self, attempt: Callable[[], bool], failure_message: str) -> None:
         """Call `attempt` at intervals until it succeeds; fail the test if it never does."""
