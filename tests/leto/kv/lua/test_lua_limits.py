@@ -412,22 +412,26 @@ def test_a_caught_error_counts_only_its_instructions(monkeypatch):
 @pytest.mark.extended
 @pytest.mark.plain
 @pytest.mark.parametrize(
-    "statement, steps_in_release_0_9",
+    "prefix, statement, steps_in_release_0_9",
     [
-        ("pcall(error, 'x')", 27),
-        ("xpcall(one, one)", 12),
-        ("xpcall(error, one)", 25),
-        ("coroutine.create(one)", 17),
-        ("coroutine.wrap(one)()", 36),
-        ("coroutine.resume(thread)", 29),
-        ("generate()", 27),
+        ("", "pcall(error, 'x')", 27),
+        ("", "xpcall(one, one)", 12),
+        ("", "xpcall(error, one)", 25),
+        ("", "coroutine.create(one)", 17),
+        ("", "coroutine.wrap(one)()", 36),
+        ("", "coroutine.resume(thread)", 29),
+        ("", "generate()", 27),
+        pytest.param(
+            IN_LUAJIT, "coroutine.resume(thread)", 29, id="LuaJIT resume", marks=needs_jit
+        ),
+        pytest.param(IN_LUAJIT, "generate()", 27, id="LuaJIT generate", marks=needs_jit),
     ],
 )
 def test_the_guards_against_crashes_leave_a_script_its_steps(
-    monkeypatch, statement, steps_in_release_0_9
+    monkeypatch, prefix, statement, steps_in_release_0_9
 ):
     monkeypatch.setattr(interpreter, "STEPS_MAX", steps_max := 4_000_000)
-    script = f"""
+    script = f"""{prefix}
         local function one() return 1 end
         local function ones() while true do coroutine.yield(1) end end
         local thread, generate = coroutine.create(ones), coroutine.wrap(ones)
@@ -436,28 +440,6 @@ def test_the_guards_against_crashes_leave_a_script_its_steps(
     rounds = steps_max // steps_in_release_0_9
 
     # The weights of steps come from samples, so the count is not exact.
-    assert 1 == run(new_machine(), script, b"%d" % (0.9 * rounds))
-    assert "too many steps" in run(new_machine(), script, b"%d" % (2 * rounds)).message
-
-
-@needs_jit
-@pytest.mark.extended
-@pytest.mark.plain
-@pytest.mark.parametrize(
-    "statement, steps_in_lua_5_1",
-    [("coroutine.resume(thread)", 29), ("generate()", 27)],
-)
-def test_a_script_that_starts_again_in_luajit_keeps_its_steps(
-    monkeypatch, statement, steps_in_lua_5_1
-):
-    monkeypatch.setattr(interpreter, "STEPS_MAX", steps_max := 4_000_000)
-    script = f"""{IN_LUAJIT}
-        local function ones() while true do coroutine.yield(1) end end
-        local thread, generate = coroutine.create(ones), coroutine.wrap(ones)
-        for _ = 1, tonumber(ARGV[1]) do {statement} end
-        return 1"""
-    rounds = steps_max // steps_in_lua_5_1
-
     assert 1 == run(new_machine(), script, b"%d" % (0.9 * rounds))
     assert "too many steps" in run(new_machine(), script, b"%d" % (2 * rounds)).message
 
