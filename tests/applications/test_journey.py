@@ -82,7 +82,7 @@ def restart_each(machines, change):
         await_health(machine, len(machines))
 
 
-def roll(pods, application):
+def roll(pods, application, min_ready_s=0):
     """Replace each pod as Kubernetes does, and fail if a ready one cannot write meanwhile."""
     program = shlex.join([sys.executable, str(Path(__file__).with_name("journey_writer.py"))])
 
@@ -104,6 +104,7 @@ def roll(pods, application):
         pod.run("systemctl stop leto")
         pod.run("systemctl start leto")
         writers[pod] = start_writer(pod)
+        time.sleep(min_ready_s)
     pauses_s += [stop_writer(*writer) for writer in writers.values()]
     print(f"the longest pause through a ready node: {max(pauses_s):.2f} s")  # noqa: T201
     await_health(pods[0], len(pods))
@@ -186,7 +187,7 @@ def test_workers_outlive_an_upgrade_a_split_a_lost_majority_and_a_rollback(
     for machine in nodes:
         machine.configure(TODAY, join=nodes if machine in lower else upper + lower)
     if in_pods:
-        roll(nodes, application)
+        roll(nodes, application, min_ready_s=5)  # as the manual says for shards
     assert_working(shops)
 
     lose_majority(*lower)
