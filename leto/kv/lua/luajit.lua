@@ -42,6 +42,8 @@ end
 
 xpcall, coroutine.resume = limit_nesting(xpcall), limit_nesting(coroutine.resume)
 
+-- The steps of the functions below count in full, so that they also limit their work in C.
+
 function string.format(template, ...)
   local values, index = {...}, 0
   for conversion in gmatch(template, '%%[-+ #.%d]*(.)') do

@@ -444,6 +444,21 @@ def test_the_guards_against_crashes_leave_a_script_its_steps(
     assert "too many steps" in run(new_machine(), script, b"%d" % (2 * rounds)).message
 
 
+@needs_jit
+@pytest.mark.plain
+def test_the_sorting_of_keys_in_luajit_counts_all_its_steps(monkeypatch):
+    """Each `next(t)` also sorts in C, where only the steps around it limit the time."""
+    monkeypatch.setattr(interpreter, "STEPS_MAX", 1_000_000)
+    script = f"""{IN_LUAJIT}
+        local t = {{}}
+        for i = 1, 100 do t['k' .. i] = i end
+        for _ = 1, tonumber(ARGV[1]) do next(t) end
+        return 1"""
+
+    assert 1 == run(new_machine(), script, b"100")
+    assert "too many steps" in str(run(new_machine(), script, b"600"))
+
+
 @pytest.mark.plain
 def test_errors_that_were_caught_before_a_pause_do_not_count(monkeypatch):
     monkeypatch.setattr(interpreter, "STEPS_MAX", 50_000)
