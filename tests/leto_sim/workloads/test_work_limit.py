@@ -302,6 +302,21 @@ def test_a_loop_in_a_method_of_the_machine_is_interrupted_early():
         call_with_work_limit(CatchesUp().catch_up)
 
 
+@pytest.mark.xfail(
+    reason="a catch-up loop outside the machine's methods can take minutes if each round costs more"
+    " than the last; move the loop into a method, or limit its rounds",
+    raises=pytest.fail.Exception,
+)
+def test_a_loop_in_a_helper_of_the_machine_is_interrupted_early():
+    def catch_up():
+        for done in count():
+            if done > 50_000:
+                pytest.fail("the loop went on, although each round could take longer")
+
+    with pytest.raises(TooMuchWork):
+        call_with_work_limit(catch_up)
+
+
 def test_the_calls_within_a_library_are_work():
     rows = [[number] for number in range(20_000)]
 
