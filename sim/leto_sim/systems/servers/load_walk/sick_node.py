@@ -171,8 +171,11 @@ class SickNodeWalk(Walk):
                 self._sicken(rng, sicknesses, period_us)
                 system.run_for(period_us)
         self._sicken(rng, sicknesses, _WARM_UP_US + self._measured_us)
-        is_excused = victim.is_leader and not _ONLY_MEASURED_AT_LEADER.isdisjoint(sicknesses)
+        leaders = system.leaders()
         system.run_for(_WARM_UP_US)
+        # The victim may win an election that was under way, but must not replace a healthy leader.
+        is_leading = victim in (leaders or system.leaders())
+        is_excused = is_leading and not _ONLY_MEASURED_AT_LEADER.isdisjoint(sicknesses)
         with_sick = self._clients.measure(self._measured_us)
         with_dead = self._measure_without_victim()
 
