@@ -64,7 +64,8 @@ class Modes:
     queued: list[Request] | None = None  # since MULTI
     is_transaction_refused: bool = False
     watched: dict[DatabaseKey, KeyState] = attrs.Factory(dict)
-    is_watched_key_written: bool = False  # perhaps with the value that it had
+    # A watched key was written, perhaps with its old value, or the node may have loaded a snapshot.
+    may_watch_have_failed: bool = False
     has_watch_failed: bool = False  # a watched key has changed, or, unlike in Redis, WATCH failed
     # By the first letter that the commands and messages of the kind have in front.
     subscriptions: dict[bytes, dict[bytes, None]] = attrs.Factory(

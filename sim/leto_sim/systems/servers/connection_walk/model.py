@@ -107,11 +107,11 @@ class ServerModel:
         return any(self._waiting_for(key) for key in self._changed_keys)
 
     def may_exec_go_either_way(self, modes: Modes) -> bool:
-        """Return whether a watched key was written, but all have kept their old values."""
+        """Return whether a watch may have failed, although all keys have kept their old values."""
         if modes.has_watch_failed:
             return False
         is_unchanged = [self.database.states[key] == state for key, state in modes.watched.items()]
-        return modes.is_watched_key_written and bool(is_unchanged) and all(is_unchanged)
+        return modes.may_watch_have_failed and bool(is_unchanged) and all(is_unchanged)
 
     def remove(self, client: ModelledClient) -> None:
         """Forget a client whose connection ends."""
@@ -235,7 +235,7 @@ class ServerModel:
             case b"MULTI", None:
                 modes.queued, modes.is_transaction_refused = [], False
             case b"WATCH", None:
-                modes.is_watched_key_written &= bool(modes.watched)
+                modes.may_watch_have_failed &= bool(modes.watched)
                 for key in request[1:]:
                     modes.watched.setdefault((modes.db_index, key), states[modes.db_index, key])
             case (b"UNWATCH", None) | (b"DISCARD", list()):
@@ -277,7 +277,7 @@ class ServerModel:
             # SWAPDB also writes the keys that it replaces with equal copies.
             written_keys = self.database.duplicated_keys if command[0] == b"SWAPDB" else command
             for other in self.clients:
-                other.modes.is_watched_key_written |= any(
+                other.modes.may_watch_have_failed |= any(
                     key in written_keys for _, key in other.modes.watched
                 )
             self._record_changes(client)

@@ -688,7 +688,7 @@ class ConnectionWalk(Walk):
     def catch_up_by_snapshot(self, rng: Random) -> None:
         """Cut a follower off while keys, users or settings change, and let it get a snapshot.
 
-        It would disconnect its subscribers, so they leave first.
+        It would disconnect its subscribers, so they leave first. It also fails its watches.
         """
         cluster, model = self._cluster, self._model
         self.system.settle()  # a transfer may be under way
@@ -720,6 +720,8 @@ class ConnectionWalk(Walk):
         self.system.nemesis.heal()
         self._await_output()
         self._disconnect(writer)
+        for client in model.clients:
+            client.modes.may_watch_have_failed |= client.machine is follower
         self._check_settings(follower)
 
     def _cache_and_block(self, rng: Random, client: ModelledClient) -> Sequence[Request]:
