@@ -14,9 +14,12 @@ from leto.raft.entries import SnapshotMark
 from leto.raft.errors import ClockWentBack, EventOutOfOrder, InvalidEvent
 from leto.raft.events import ChangeRequested, CommandsProposed, MessageReceived, Proposal
 from leto.raft.types import EntryId
+from leto_sim.runs.limits import is_compiled
 from tests.support.hosts import Cluster, Host, Make, append, member
 
-pytestmark = pytest.mark.plain  # compiled code raises its own TypeError
+# The mark `plain` would come too late, because the import builds the wrong events.
+if is_compiled():
+    pytest.skip("compiled code raises its own TypeError", allow_module_level=True)
 
 LEARNER = AddMember(member(4, MemberRole.LEARNER))
 WRONG_TYPES = [

@@ -177,6 +177,7 @@ def test_the_snapshots_for_a_follower_that_stays_full_become_rare(disks):
     assert second_count <= 1
 
 
+@pytest.mark.plain
 def test_the_pause_between_those_snapshots_stops_growing(disks, monkeypatch):
     monkeypatch.setattr(full_followers, "_UNCHANGED_SIZE_PAUSE_FACTOR", 1)
     monkeypatch.setattr(full_followers, "_DOUBLINGS_MAX", 2)  # the pause grows to four seconds
@@ -185,6 +186,7 @@ def test_the_pause_between_those_snapshots_stops_growing(disks, monkeypatch):
     assert 3 <= count_snapshots(disks, 20, ["INCR counter"]) <= 5
 
 
+@pytest.mark.plain
 def test_the_pause_is_short_again_when_a_follower_is_full_again(disks, monkeypatch):
     monkeypatch.setattr(full_followers, "_UNCHANGED_SIZE_PAUSE_FACTOR", 1)
     count_snapshots(disks, 20, ["INCR counter"])  # the pause grows to 16 seconds
