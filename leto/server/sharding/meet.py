@@ -12,7 +12,7 @@ steps:
    the backup no longer work when the operator sees OK.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -154,6 +154,10 @@ class MeetCommands:
     def _fetching_report(self, address: str, shard_id: int) -> Operation[GossipReport | str]:
         return partial(fetch_report, self._host, address, shard_id, (), _REPORT_TIMEOUT_US)
 
+    def _check_reachable(self, address: str, on_result: Callable[[bool], None]) -> None:
+        fetch = self._fetching_report(address, ANY_SHARD)
+        fetch(lambda response: on_result(isinstance(response, GossipReport)))
+
     def _learn_own_host(self, address: str) -> Task[None]:
         """Find this node's host by connecting to `address`, so that other shards can reach it.
 
@@ -208,21 +212,27 @@ class MeetCommands:
             )
         raise MeetRejected(reason)
 
-    def _survey(self, shard_map: ShardMap, known: GossipReport) -> Task[Survey | ErrorReply]:
+    def _survey(
+        self, request: _MeetRequest, shard_map: ShardMap, known: GossipReport
+    ) -> Task[Survey | ErrorReply]:
         """Ask every node in a map which shards are alive, before a newcomer replaces one.
 
-        The `known` report, of one of these nodes, counts too. Otherwise all shards would seem lost
-        if this node's own network failed now.
+        The `known` report, of one of these nodes, counts too. Live shards would seem lost if this
+        node's own network failed now, so the operator's address must answer again with the others.
         """
-        responses = yield from wait_for_all(
-            [
-                self._fetching_report(node.inner_address, shard.shard_id)
-                for shard in shard_map.shards
-                for node in shard.nodes
-            ]
-        )
-        if not responses:
+        questions: list[Operation[object]] = [
+            self._fetching_report(node.inner_address, shard.shard_id)
+            for shard in shard_map.shards
+            for node in shard.nodes
+        ]
+        if not questions:
             return _SHARD_STILL_STARTING
+        questions.append(partial(self._check_reachable, request.address))
+        responses = yield from wait_for_all(questions)
+        if False in responses:
+            return ErrorReply(
+                f"BUSY {request.address} has stopped answering: try again; nothing was changed"
+            )
         reports = [each for each in (*responses, known) if isinstance(each, GossipReport)]
         # This node may have lost its leadership meanwhile.
         return self._splitter.check_can_write_shard_map() or _summarize_reports(shard_map, reports)
@@ -231,7 +241,7 @@ class MeetCommands:
         self, request: _MeetRequest, theirs: MeetSide, their_report: GossipReport
     ) -> Task[Reply]:
         """Store a map in which this restored shard has taken its slots in the other side's map."""
-        survey = yield from self._survey(theirs.shard_map, their_report)
+        survey = yield from self._survey(request, theirs.shard_map, their_report)
         if isinstance(survey, ErrorReply):
             return survey
         own_map, held_slots = self._splitter.shard_map, self._machine.stored_shard_map.held_slots
@@ -244,7 +254,8 @@ class MeetCommands:
 
     def _admit_newcomer(self, request: _MeetRequest, newcomer_map: ShardMap) -> Task[Reply]:
         """Store a map in which the restored shard at the other side has taken its slots."""
-        survey = yield from self._survey(self._splitter.shard_map, self._gossip.build_report())
+        own_report = self._gossip.build_report()
+        survey = yield from self._survey(request, self._splitter.shard_map, own_report)
         if isinstance(survey, ErrorReply):
             return survey
         assert newcomer_map.own_shard is not None, (
