@@ -173,7 +173,7 @@ class SickNodeWalk(Walk):
         self._sicken(rng, sicknesses, _WARM_UP_US + self._measured_us)
         leaders = system.leaders()
         system.run_for(_WARM_UP_US)
-        # The victim may win an election that was under way, but must not replace a healthy leader.
+        # A victim that leads now, or wins an election that is still under way, counts as leader.
         is_leading = victim in (leaders or system.leaders())
         is_excused = is_leading and not _ONLY_MEASURED_AT_LEADER.isdisjoint(sicknesses)
         with_sick = self._clients.measure(self._measured_us)
