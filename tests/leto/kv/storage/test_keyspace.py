@@ -1,3 +1,4 @@
+import gc
 import sys
 from itertools import pairwise
 
@@ -105,6 +106,7 @@ def test_cleared_expiry_times_leave_memory_little_by_little(keyspace, has_view):
         keyspace.put(b"%d" % number, b"v")
         keyspace.expire_at(b"%d" % number, 1_000 + number)
     view = keyspace.view() if has_view else None
+    gc.collect()  # the garbage of earlier tests must not count
     blocks = [sys.getallocatedblocks()]
 
     keyspace.clear()
