@@ -11,7 +11,14 @@ import redis
 from leto_adapters.processes import wait_until
 from tests.released.test_object_types import ask as ask_node
 from tests.support.real_nodes import free_ports
-from tests.support.releases import RELEASE_0_6, RELEASE_0_7, RELEASE_0_8, RELEASE_0_9, earlier
+from tests.support.releases import (
+    RELEASE_0_6,
+    RELEASE_0_7,
+    RELEASE_0_8,
+    RELEASE_0_9,
+    RELEASE_0_10,
+    earlier,
+)
 
 from .test_upgrade import FIFTH, THIRD
 
@@ -85,12 +92,14 @@ HOST_WITH_EFFECTS = HOST.replace("(Machine)", "(Machine, effects=True)")
                 RELEASE_0_7,
                 RELEASE_0_8,
                 RELEASE_0_9,
+                RELEASE_0_10,
             )
         ),
         pytest.param(RELEASE_0_6, HOST_WITH_EFFECTS, id="effects-0.6"),
         pytest.param(RELEASE_0_7, HOST_WITH_EFFECTS, id="effects-0.7"),
         pytest.param(RELEASE_0_8, HOST_WITH_EFFECTS, id="effects-0.8"),
         pytest.param(RELEASE_0_9, HOST_WITH_EFFECTS, id="effects-0.9"),
+        pytest.param(RELEASE_0_10, HOST_WITH_EFFECTS, id="effects-0.10"),
     ],
 )
 def test_hosts_of_both_releases_serve_one_object(release, program, earlier, tmp_path, monkeypatch):
