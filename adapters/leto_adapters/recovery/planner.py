@@ -74,6 +74,8 @@ def _plan_shards(observations: Observations, request: Request) -> Plan:
         _check_history_names(observations, request)
         shards += find_archived_shards(shards, observations, request)
         shards.sort(key=lambda shard: shard.slots.start if shard.slots else 0)
+        if waits := _wait_for_unknown_nodes(shards, observations):
+            return Plan(steps=waits, shards=observations.remembered)
     if obstacles := [*conflicts, *_find_obstacles(shards, observations, request)]:
         return Plan(
             problems=tuple(observations.silent.values()),
@@ -113,7 +115,7 @@ def _plan_shard(
     leader = observations.leader_of(shard.shard_id)
     if request.before_ms is not None and not shard.is_rolled_back:
         plan = remedies.plan_rollback()
-    elif histories.needs_other_files:
+    elif histories.needs_other_files and (leader or not _has_starting_node(shard, observations)):
         plan = remedies.plan_other_history()
     elif leader is None:
         plan = remedies.plan_without_leader()
@@ -123,6 +125,14 @@ def _plan_shard(
         if any(isinstance(step, SetAside) for step in plan.steps):
             plan += Plan(losses=tuple(histories.describe_losses()))
     return plan + histories.describe_alternatives()
+
+
+def _has_starting_node(shard: Shard, observations: Observations) -> bool:
+    """Return whether a node of the shard answers, but cannot show its history yet."""
+    return any(
+        node.state is NodeState.STARTING and node.name in shard.names
+        for node in observations.running
+    )
 
 
 def _check_history_names(observations: Observations, request: Request) -> None:
@@ -152,6 +162,22 @@ def _describe_foreign_sources(
             f" the present data with it, pass --history {each.names[0]}"
             for each in group_into_histories(observations.sources)
             if each.cluster_id not in ids
+        ]
+    )
+
+
+def _wait_for_unknown_nodes(
+    shards: Sequence[Shard], observations: Observations
+) -> tuple[Wait, ...]:
+    """Return a step for each starting node that may yet turn out to have a lost shard's data."""
+    if shards and all(observations.leader_of(shard.shard_id) for shard in shards):
+        return ()
+    known_names = {name for shard in shards for name in shard.names}
+    return tuple(
+        [
+            Wait(f"{node.name or f'the node at {node.address}'} has loaded its data", Phase.ELECT)
+            for node in observations.running
+            if node.state is NodeState.STARTING and node.name not in known_names
         ]
     )
 
