@@ -3,22 +3,21 @@
 All times are integers, so that runs are identical on every platform.
 """
 
-import signal
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from heapq import heappop, heappush
 from itertools import count
 from random import Random
-from threading import current_thread, main_thread
-from traceback import walk_stack
+from traceback import walk_tb
 from types import FrameType
-from typing import Final, Generic, TypeAlias, TypeVar, TypeVarTuple
+from typing import Final, Generic, TypeVar, TypeVarTuple
 
 import attrs
 
 from leto.raft.types import Micros
-from leto_sim.world.result import PropertyViolated
+from leto_sim import time_limit
+from leto_sim.world.result import PropertyViolated, RunResult
 
 Arguments = TypeVarTuple("Arguments")
 EventT = TypeVar("EventT")
@@ -31,8 +30,6 @@ NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later rea
 
 TIME_ADVANCES: Final = "no event handler hangs"
 _STACK_FRAMES_MAX: Final = 5
-# CPU time; a normal event takes less than a thousandth of it.
-STALL_CHECK_INTERVAL_SECONDS: Final = 10.0
 
 _CLOCK_OFFSET_MAX_US = 10**12
 
@@ -195,30 +192,10 @@ def format_duration(us: Micros) -> str:
 
 # --- Real-time limits on a simulation -----------------------------------------------------
 
-SignalHandler: TypeAlias = Callable[[int, FrameType | None], None]
-"""A signal handler. It may raise an exception at any point in the main thread."""
 
-
-@contextmanager
-def signal_timer(
-    timer: int, signal_number: int, handler: SignalHandler, seconds: float, interval: float = 0
-) -> Generator[None]:
-    """Run a `with` block under an interval timer that calls `handler` after `seconds`.
-
-    `timer` is an `ITIMER_*` constant, and `signal_number` its signal. If `interval` is not 0, the
-    timer repeats at that interval.
-    """
-    previous_handler = signal.signal(signal_number, handler)
-    signal.setitimer(timer, seconds, interval)
-    try:
-        yield
-    finally:
-        signal.setitimer(timer, 0)
-        signal.signal(signal_number, previous_handler)
-
-
-class _TimeStalled(BaseException):
-    """An interrupt raised from the watchdog's signal handler. The simulation must not catch it."""
+def is_hang(result: RunResult) -> bool:
+    """Return whether a run has reached the time limit, so that repeating it takes many seconds."""
+    return result.violation is not None and result.violation.title == TIME_ADVANCES
 
 
 def _describe_frame(frame: FrameType) -> str:
@@ -233,30 +210,22 @@ def _describe_frame(frame: FrameType) -> str:
 
 @contextmanager
 def detect_stalled_time(
-    scheduler: Scheduler, every_seconds: float = STALL_CHECK_INTERVAL_SECONDS
+    scheduler: Scheduler, every_seconds: float | None = None
 ) -> Generator[None]:
-    """Raise `PropertyViolated` if virtual time stands still for `every_seconds` of CPU time.
+    """Raise `PropertyViolated` if an event exceeds `every_seconds`, or else the usual time limit.
 
-    This watchdog for infinite loops needs a signal timer, so it works only in the main thread.
+    The limit starts again whenever virtual time advances, or a state machine is called.
     """
-    if not hasattr(signal, "setitimer") or current_thread() is not main_thread():
-        yield
-        return
-    last_time_us = -1
-
-    def check_progress(_number: int, frame: FrameType | None) -> None:
-        """Raise `_TimeStalled` with the current stack if virtual time has not advanced."""
-        nonlocal last_time_us
-        if scheduler.now == last_time_us:
-            frames = [*walk_stack(frame)][:_STACK_FRAMES_MAX]
-            raise _TimeStalled(", called by ".join(_describe_frame(caller) for caller, _ in frames))
-        last_time_us = scheduler.now
-
     try:
-        with signal_timer(
-            signal.ITIMER_VIRTUAL, signal.SIGVTALRM, check_progress, every_seconds, every_seconds
-        ):
+        with time_limit.limit_each_call(lambda: scheduler.now, every_seconds):
             yield
-    except _TimeStalled as stall:
-        explanation = f"the event at {format_duration(last_time_us)} does not return: after {every_seconds:g} s, it is still in"
-        raise PropertyViolated(TIME_ADVANCES, f"{explanation} {stall}") from stall
+    except time_limit.TooMuchWork as stall:
+        if stall.call:
+            raise PropertyViolated(TIME_ADVANCES, stall.describe()) from None
+        *frames, _signal_handler = (frame for frame, _ in walk_tb(stall.__traceback__))
+        stack = ", called by ".join(map(_describe_frame, frames[::-1][:_STACK_FRAMES_MAX]))
+        explanation = (
+            f"the event at {format_duration(scheduler.now)} does not return: after"
+            f" {every_seconds or time_limit.SECONDS_MAX:g} s, it is still in {stack}"
+        )
+        raise PropertyViolated(TIME_ADVANCES, explanation) from stall

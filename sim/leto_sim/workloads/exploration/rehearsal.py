@@ -10,6 +10,7 @@ from random import Random
 from typing import Final
 
 from leto.replicated import Machine
+from leto_sim.time_limit import TooMuchWork, limit_each_call, on_call
 from leto_sim.workloads.classes import ClassAdapter
 from leto_sim.workloads.exploration.bulk import BULK_BYTES_MAX, LITERAL_FACTOR
 from leto_sim.workloads.references import decode_step
@@ -44,8 +45,10 @@ def _measure_after_each(
     factory: Callable[[], Machine], rounds: Sequence[Sequence[bytes]]
 ) -> Iterator[int]:
     adapter = ClassAdapter(factory())
-    with suppress(Exception):  # the machine is broken, which the cluster will report
+    with suppress(Exception, TooMuchWork):  # the machine is broken, which the cluster will report
         for steps in rounds:
-            for step in steps:
-                adapter.apply(step)
+            with limit_each_call():
+                for step in steps:
+                    on_call()
+                    adapter.apply(step)
             yield sum(map(len, adapter.snapshot_lines()))
