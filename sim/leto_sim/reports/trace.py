@@ -28,7 +28,7 @@ from leto.raft.traces import NameOf
 from leto.raft.types import EntryId, Micros, NodeId
 from leto_sim.reports.text import ClientOperation
 from leto_sim.world.exemptions import Exemption
-from leto_sim.world.result import TraceLine
+from leto_sim.world.result import PropertyViolated, TraceLine
 from leto_sim.world.time import Scheduler
 
 StateLabels: TypeAlias = tuple[tuple[str, str], ...]  # (node name, `format_state_label`)
@@ -75,6 +75,7 @@ class Journal:
         self.listener: Callable[[TraceLine], None] | None = None  # called for each trace line
         # For each node, the event at which its current incarnation last restored a snapshot.
         self.restored_at_event: dict[str, int] = {}
+        self.wrong_restore: PropertyViolated | None = None  # the first; see `restore_checked`
         self._applied_commands: dict[bytes, tuple[int, bytes]] = {}  # by their data in the log
         self._hasher = blake2b(digest_size=_DIGEST_BYTES)
         self._unhashed_events: list[tuple[Micros, CanonicalValue, CanonicalValue]] = []
