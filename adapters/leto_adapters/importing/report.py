@@ -9,6 +9,7 @@ import time
 from typing import Final
 
 from leto.kv import DATABASE_COUNT
+from leto.kv.rdb.reader import RdbTooNew
 from leto.resp.quoting import escape_unprintable, quote_arg
 from leto_adapters.errors import EXIT_FAILURE
 
@@ -17,6 +18,15 @@ DATABASE_TOO_HIGH_REASON: Final = f"Leto has {DATABASE_COUNT} databases"
 
 _CLEAR_LINE: Final = "\r\x1b[K"  # erases the terminal's current line
 _PROGRESS_INTERVAL_S: Final = 0.5
+
+
+def describe_too_new(name: str, error: RdbTooNew) -> str:
+    """Return the error for a dump that is too new, with the way to import most of its keys."""
+    return (
+        f"{name} is too new, so it was not imported: {error}. To copy key by key, pass the"
+        " server's URL without --follow. That reports the keys in new encodings as missing, and"
+        " does not copy them"
+    )
 
 
 class Report:

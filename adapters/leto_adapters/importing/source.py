@@ -8,10 +8,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from leto.kv.rdb import Item, MalformedRdb, RdbInput, read_dump
+from leto.kv.rdb.reader import RdbTooNew
 from leto.resp import RequestParser
 from leto_adapters.errors import Failed
 from leto_adapters.importing.psync import ReplicationLink
-from leto_adapters.importing.report import Report
+from leto_adapters.importing.report import Report, describe_too_new
 from leto_adapters.importing.scratch import Scratch
 from leto_adapters.importing.servers import Server
 from leto_adapters.importing.spool import FullResyncNeeded, Spool
@@ -66,13 +67,16 @@ class SourceServer:
         """Receive and validate the RDB snapshot, then rewind the spool for `read_dump`.
 
         Raises:
-            Failed: The snapshot is corrupt.
+            Failed: The snapshot is corrupt or too new.
         """
         self.spool.retains_read_data = True
         try:
             rdb_input = RdbInput(self._read_chunks())
             for _ in read_dump(rdb_input):
                 self._report.print_progress(f"{rdb_input.offset >> 20} MiB received")
+        except RdbTooNew as error:
+            name = f"the snapshot of {self.server.address}"
+            raise Failed(describe_too_new(name, error)) from error
         except MalformedRdb as error:
             raise Failed(
                 f"cannot read the snapshot of {self.server.address}, so it was not imported:"

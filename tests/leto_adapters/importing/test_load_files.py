@@ -1,4 +1,4 @@
-"""Tests of the error that `leto import` prints for a damaged append-only file."""
+"""Tests of the error that `leto import` prints for a file that is damaged or too new."""
 
 from importlib import import_module
 
@@ -41,3 +41,27 @@ def test_a_damaged_manifest_is_reported(tmp_path, capsys):
     (line,) = failed_import(path, capsys)
 
     assert "invalid file name" in line
+
+
+UNKNOWN_TYPE = b"\x40\x03key\x00\xff" + bytes(8)
+WRONG_CHECKSUM = b"\x00\x03key\x05value\xff" + b"checksum"
+
+
+@pytest.mark.parametrize(
+    "content, verdict",
+    [
+        (b"REDIS0015" + UNKNOWN_TYPE, "too new"),
+        (b"VALKEY081" + UNKNOWN_TYPE, "too new"),
+        (b"REDIS0014" + UNKNOWN_TYPE, "damaged"),
+        (b"VALKEY080" + UNKNOWN_TYPE, "damaged"),
+        (b"REDIS0015" + WRONG_CHECKSUM, "damaged"),
+    ],
+)
+def test_a_dump_is_too_new_if_a_newer_version_cannot_be_read(content, verdict, tmp_path, capsys):
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(content)
+
+    (line,) = failed_import(path, capsys)
+
+    assert line.startswith(f"leto import: {path} is {verdict}, so ")
+    assert (verdict == "too new") == line.endswith("as missing, and does not copy them")
