@@ -235,3 +235,15 @@ def test_redis_cli_makes_a_copy(source, new_node, redis_cli, tmp_path):
 
     source.execute_command("DEBUG", "RELOAD", "NOSAVE")
     assert {b"field": b"value"} == source.hgetall("hash")
+
+
+def test_redis_cli_gets_no_keys_if_it_asks_for_the_functions(new_node, redis_cli, tmp_path):
+    node = new_node("id1")
+    start(node)
+    command = [redis_cli, "-p", str(node.port), "--functions-rdb", tmp_path / "functions.rdb"]
+
+    run = subprocess.run(command, check=False, capture_output=True, text=True)
+
+    assert 1 == run.returncode
+    assert "use FUNCTION DUMP" in run.stderr
+    assert not (tmp_path / "functions.rdb").exists()
