@@ -12,6 +12,7 @@ from pathlib import Path
 import kombu
 import pytest
 import redis
+from celery import Celery
 from django.conf import settings as django_settings
 from kombu.transport.redis import QoS
 from limits import parse, storage, strategies
@@ -99,6 +100,21 @@ def test_celery_does_every_task_and_returns_its_result(deployment):
         worker.wait(30)
 
     assert [2 * number for number in range(MANY)] == json.loads(output)
+
+
+def test_a_monitor_such_as_flower_gets_the_events_of_celerys_tasks(deployment):
+    deployment.create_user("Flower")
+    (url,) = recipes.tls_settings("Celery", deployment.port)
+    app, events = Celery(broker=url, set_as_current=False), []
+    app.conf.broker_transport_options = recipes.to_dict(recipes.prefix_setting("Flower"))
+
+    with app, app.connection() as connection, app.events.default_dispatcher() as dispatcher:
+        receiver = app.events.Receiver(connection, handlers={"*": events.append})
+        receiver.on_iteration = lambda: dispatcher.send("task-succeeded", uuid="a task")
+        for _ in receiver.itercapture(limit=30, wakeup=False):  # each waits for up to a second
+            receiver.should_stop = bool(events)
+
+    assert "task-succeeded" == events[0]["type"]
 
 
 def test_the_manuals_patch_returns_celerys_jobs_while_other_jobs_are_acknowledged(

@@ -4,6 +4,7 @@ The old member is removed only after the new node has caught up and has the same
 stores no state, so running it again resumes an interrupted move.
 """
 
+import shlex
 from collections.abc import Sequence
 from typing import Final
 
@@ -69,8 +70,9 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
                 f"{new_name} belongs to another shard: remove it there with LEAVE, and start it"
                 f" with an empty data directory and -join {leader.address}"
             )
+        flags = shlex.join(["-id", new_name, "-join", str(leader.address)])
         raise RetryLater(
-            f"waiting for {new_name}: start it with leto -id {new_name} -join {leader.address}"
+            f"waiting for {new_name}: start it with the cluster's settings, and with {flags}"
         )
     _prepare_replacement(leader, old_name, new_name)
     if leader.info.name == old_name:

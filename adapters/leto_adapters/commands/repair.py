@@ -9,6 +9,7 @@ from leto.wal import (
     segment_name,
 )
 from leto_adapters.commands import subcommand
+from leto_adapters.commands.advice import describe_start
 from leto_adapters.commands.restore_flags import (
     add_history_flag,
     add_new_node_flags,
@@ -55,8 +56,8 @@ def _repair_and_report(options: Namespace) -> int:
         print_warning(loss)
     print(
         f"{options.raftdir}: created a new single-node cluster with the log up to entry"
-        f" {repaired.last_index}. Start it with: leto -id {options.id.name} -raftdir"
-        f" {options.raftdir}\nIf the node is embedded, start your program with that name and directory"
+        f" {repaired.last_index}. {describe_start(options.id.name, options.raftdir)}"
+        "\nIf the node is embedded, start your program with that name and directory"
     )
     for warning in repaired.warnings:
         print(warning)

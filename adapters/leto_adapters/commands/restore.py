@@ -12,6 +12,7 @@ from leto.kv.sharding.slots import SLOT_COUNT, format_slot_range, parse_slots
 from leto.lineage import merge_ends
 from leto_adapters.cluster_client.info import ALL_SLOTS
 from leto_adapters.commands import subcommand
+from leto_adapters.commands.advice import describe_start
 from leto_adapters.commands.restore_flags import (
     add_cutoff_flags,
     add_history_flag,
@@ -148,8 +149,8 @@ def _restore_sources(options: Namespace) -> int:
 def _print_instructions(options: Namespace, staged: Staged) -> None:
     """Print how to start a restored server, and how to connect it to any other shards."""
     print(
-        f"{options.raftdir}: {staged.contents}, in a new single-node cluster. Start it"
-        f" with: leto -id {options.id.name} -raftdir {options.raftdir}"
+        f"{options.raftdir}: {staged.contents}, in a new single-node cluster."
+        f" {describe_start(options.id.name, options.raftdir)}"
     )
     slots = slots_in(staged.base.description)
     if missing_ranges := list(filter(None, (range(slots.start), range(slots.stop, SLOT_COUNT)))):

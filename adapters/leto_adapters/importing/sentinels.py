@@ -40,22 +40,25 @@ class Sentinel:
     address: Address
     server_name: str
 
-    @property
-    def remedy(self) -> str:
-        """The redis-cli command that raises this Sentinel's `down-after-milliseconds`."""
-        address_flags = f"-h {shlex.quote(self.address.host)} -p {self.address.port}"
-        name = shlex.quote(self.server_name)
-        return f"redis-cli {address_flags} SENTINEL SET {name} down-after-milliseconds {RECOMMENDED_DOWN_AFTER_MS}"
-
-    def fetch_down_after_s(self, credentials: Credentials) -> float:
-        """Return this Sentinel's failure timeout for the server in seconds, or 0 if unavailable."""
+    def find_remedy(self, server: Server, down_after_min_s: float) -> str | None:
+        """Return the command that raises its failure timeout, unless that is known to suffice."""
+        reply: Reply = None
         with (
             suppress(Failed, ValueError, KeyError),
-            Client(self.address, credentials, _REQUEST_TIMEOUT_S) as client,
+            Client(
+                self.address, Credentials(tls=server.credentials.tls), _REQUEST_TIMEOUT_S
+            ) as client,
         ):
-            reply = client.execute_checked("SENTINEL", "MASTER", self.server_name)
-            return int(as_bytes(as_map(reply)[b"down-after-milliseconds"])) / 1000
-        return 0
+            reply = client.execute("SENTINEL", "MASTER", self.server_name)
+            if int(as_bytes(as_map(reply)[b"down-after-milliseconds"])) >= 1000 * down_after_min_s:
+                return None
+        flags = ["-h", self.address.host, "-p", str(self.address.port), *server.tls_flags]
+        if isinstance(reply, ErrorReply) and reply.message.startswith("NOAUTH"):
+            flags.append("--askpass")
+        return (
+            f"redis-cli {shlex.join(flags)} SENTINEL SET {shlex.quote(self.server_name)}"
+            f" down-after-milliseconds {RECOMMENDED_DOWN_AFTER_MS}"
+        )
 
 
 def find_sentinel_remedies(server: Server, pause_s: float) -> Sequence[str]:
@@ -75,11 +78,10 @@ def find_sentinel_remedies(server: Server, pause_s: float) -> Sequence[str]:
     if not hosts_by_run_id:
         return []
     sentinels = _discover_sentinels(server, set(hosts_by_run_id))
-    anonymous_credentials = Credentials(tls=server.credentials.tls)
     remedies = [
-        sentinel.remedy
+        remedy
         for sentinel in sentinels.values()
-        if sentinel.fetch_down_after_s(anonymous_credentials) < pause_s + _MARGIN_S
+        if (remedy := sentinel.find_remedy(server, pause_s + _MARGIN_S))
     ]
     for run_id in hosts_by_run_id.keys() - sentinels.keys():
         host = hosts_by_run_id[run_id].decode("utf-8", "replace")

@@ -37,6 +37,7 @@ class Server:
 
     address: Address
     credentials: Credentials
+    tls_flags: Sequence[str] = ()  # those with which redis-cli connects to it
 
     def connect(self) -> Client:
         """Open an authenticated connection to the server."""

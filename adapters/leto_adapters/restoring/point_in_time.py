@@ -8,6 +8,7 @@ Invariants:
     2. If the cluster's clock has shown the moment twice, the operator must name the entry.
 """
 
+import shlex
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 import attrs
@@ -222,8 +223,8 @@ def _check_crossings(source: Source) -> list[str]:
     if len(indexes) > 1:
         raise Failed(
             "the cluster's clock was set back, so the log reaches that time at the entries"
-            f" {' and '.join(indexes)}. Look at them with leto inspect {source.location}, and pass"
-            " the one that you mean to --before-index"
+            f" {' and '.join(indexes)}. Look at them with leto inspect"
+            f" {shlex.quote(str(source.location))}, and pass the one that you mean to --before-index"
         )
     return [
         f"the cluster's clock jumped past that time at entry {crossing.index}"
