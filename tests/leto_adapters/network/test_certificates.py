@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from leto.server.world import Port
+from leto_adapters.cluster_client.connection import tls_context
 from leto_adapters.network.certificates import AuthClients, Tls, TlsFiles, TlsUnusable
 
 # The signer of each certificate. "ours" is the cluster's CA, and "sibling" that of another team.
@@ -85,6 +86,16 @@ def test_a_node_trusts_only_what_the_cas_in_its_file_have_signed(folder, authori
             can_connect(other.dial_context, node.accept_context(Port.CLIENT)),
         ]
         assert [signer in authorities] * 3 == verdicts, name
+
+
+@pytest.mark.parametrize("ca, is_trusted", [("ours", True), ("sibling", False)])
+def test_letos_commands_trust_the_same_file(folder, ca, is_trusted):
+    files = [folder / name for name in ("ours.crt", "node of ours.crt", "node of ours.key")]
+    context, node = tls_context(*files), load(folder, f"node of {ca}", ["root"])
+    context.check_hostname = False
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # these certificates have few extensions
+
+    assert is_trusted == can_connect(context, node.accept_context(Port.CLIENT))
 
 
 def test_a_node_does_not_start_with_a_certificate_from_a_sibling_ca(folder):
