@@ -209,15 +209,10 @@ def _describe_frame(frame: FrameType) -> str:
 
 
 @contextmanager
-def detect_stalled_time(
-    scheduler: Scheduler, every_seconds: float | None = None
-) -> Generator[None]:
-    """Raise `PropertyViolated` if an event exceeds `every_seconds`, or else the usual time limit.
-
-    The limit starts again whenever virtual time advances, or a state machine is called.
-    """
+def detect_stalled_time(scheduler: Scheduler) -> Generator[None]:
+    """Raise `PropertyViolated` if an event, or a machine's call in it, exceeds the time limit."""
     try:
-        with time_limit.limit_each_call(lambda: scheduler.now, every_seconds):
+        with time_limit.limit_each_call(lambda: scheduler.now):
             yield
     except time_limit.TooMuchWork as stall:
         if stall.call:
@@ -226,6 +221,6 @@ def detect_stalled_time(
         stack = ", called by ".join(map(_describe_frame, frames[::-1][:_STACK_FRAMES_MAX]))
         explanation = (
             f"the event at {format_duration(scheduler.now)} does not return: after"
-            f" {every_seconds or time_limit.SECONDS_MAX:g} s, it is still in {stack}"
+            f" {time_limit.SECONDS_MAX:g} s, it is still in {stack}"
         )
         raise PropertyViolated(TIME_ADVANCES, explanation) from stall

@@ -81,9 +81,11 @@ def test_a_slow_process_handles_one_event_after_the_other(is_paused):
     assert [("a", 10), ("b", 20)] == handled
 
 
-def test_an_event_without_end_is_a_violation_that_the_code_under_test_cannot_catch():
+def test_an_event_without_end_is_a_violation_that_the_code_under_test_cannot_catch(monkeypatch):
+    monkeypatch.setattr("leto_sim.time_limit.SECONDS_MAX", 0.1)
+
     def catch_all():
-        with detect_stalled_time(Scheduler(), 0.01):
+        with detect_stalled_time(Scheduler()):
             try:
                 for _ in count():
                     pass
