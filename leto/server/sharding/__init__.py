@@ -8,8 +8,8 @@ Reading order:
   which to split.
 - `gossip` exchanges shard maps with the other shards. It uses a `connection` to each, and receives
   a `gossip_report`.
-- `meet` puts restored shards into service, with the checks of `meet_plan`. `restored_log` builds
-  the log with which such a shard starts.
+- `meet` puts restored shards into service, with the checks of `meet_plan`. `silence` is the
+  evidence that a shard is lost. `restored_log` builds the log with which a restored shard starts.
 - `foreign_nodes` notices other clusters at a shard's addresses, and `fence` keeps this node from
   serving keys that another shard may own. `replaced_shards` notifies the nodes that this shard has
   replaced.

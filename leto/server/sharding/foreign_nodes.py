@@ -14,6 +14,7 @@ from leto.server.host.identity import NodeIdentity
 from leto.server.host.tasks import Task, start_task
 from leto.server.log.members.probe import Probe, parse_probe_result
 from leto.server.node_info import NodeInfo
+from leto.server.sharding.silence import Silence, has_data_of
 
 _PROBE_TIMEOUT_US: Final = 2_000_000
 
@@ -21,8 +22,9 @@ _PROBE_TIMEOUT_US: Final = 2_000_000
 class ForeignNodes:
     """The nodes of one other shard at whose addresses a foreign node has answered."""
 
-    def __init__(self, host: Host, identity: NodeIdentity) -> None:
+    def __init__(self, host: Host, identity: NodeIdentity, silence: Silence) -> None:
         self._host = host
+        self._silence = silence
         self._identity = identity
         self._nodes: list[ShardNode] = []
         self._being_probed: set[ShardNode] = set()
@@ -36,11 +38,11 @@ class ForeignNodes:
         self._nodes = [node for node in self._nodes if node in suspects]
 
     def investigate(self, shard: Shard, slots: range, node: ShardNode) -> None:
-        """Probe the address of `node`, which denies that it serves `shard`, for a foreign node.
+        """Probe the address of `node`, which does not serve `shard`, for a foreign node.
 
-        Our own nodes also deny that while they start, or move to a new shard. A foreign node is
-        recorded, and is sent RAFT EXPECT so that it stops serving `slots`. The shard's other
-        addresses are then probed too.
+        Our own nodes do not serve it either while they start, or move to a new shard. Their answer
+        ends the shard's silence. A foreign node is recorded, and is sent RAFT EXPECT so that it
+        stops serving `slots`. The shard's other addresses are then probed too.
         """
         if node not in self._being_probed:
             start_task(self._probe(shard, slots, node))
@@ -49,7 +51,9 @@ class ForeignNodes:
         self._being_probed.add(node)
         probe = Probe(self._host, node.inner_address, _PROBE_TIMEOUT_US)
         result = parse_probe_result((yield from probe.next_reply()))
-        if result is not None and self._is_foreign(result, node):
+        if result is not None and has_data_of(result, shard):
+            self._silence.on_answer()
+        elif result is not None and self._is_foreign(result, node):
             self._identity.learn_host(probe.local_address)
             expect_args = (node.name, format_slot_range(slots), str(self._identity.client_address))
             probe.send_request(b"RAFT", b"EXPECT", *[text.encode() for text in expect_args])

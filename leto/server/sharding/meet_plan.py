@@ -61,7 +61,7 @@ class Survey:
     """The established side's shard map, after all of its nodes have been asked."""
 
     shard_map: ShardMap
-    silent_shard_ids: tuple[int, ...]  # no node has answered, here or recently to another shard
+    silent_shard_ids: tuple[int, ...]  # no node answers, and requests have failed for ten seconds
     pending_split_slots: tuple[int, ...]  # the first slots of new shards that have never served
 
 
