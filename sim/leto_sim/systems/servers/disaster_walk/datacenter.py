@@ -109,6 +109,12 @@ class DatacenterMachine:
         """True if the server leads, and has committed an entry of its term."""
         return self.view is not None and self.view.raft.is_ready
 
+    @property
+    def is_answering(self) -> bool:
+        """True if the server has read the log of a shard, and is not paused."""
+        is_paused = self.process is not None and self.process.processor.is_paused
+        return self.view is not None and self.shard_id != 0 and not is_paused
+
     def stop(self) -> None:
         """Kill the server, if it runs."""
         self._stopped_shard_id = self.shard_id

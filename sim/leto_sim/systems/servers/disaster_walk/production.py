@@ -21,6 +21,7 @@ import attrs
 from leto.kv.sharding.shard_map import Shard, ShardMap, is_moved
 from leto.kv.sharding.slots import slot_of
 from leto.resp import OK, ErrorReply, Reply
+from leto_sim.systems.servers.disaster_walk.answering import AnsweringShards
 from leto_sim.systems.servers.disaster_walk.datacenter import Datacenter, DatacenterMachine
 from leto_sim.world.result import PropertyViolated
 
@@ -49,6 +50,7 @@ class Production:
         possible_values: What a read of each key may return now.
         restored_values: What each restored shard contains, by shard id.
         replaced_ids: The shards that were in service, and have been replaced.
+        answering: The check that they were silent by then.
     """
 
     def __init__(self, datacenter: Datacenter, first_shard_id: int) -> None:
@@ -57,6 +59,7 @@ class Production:
         self.possible_values: dict[str, Sequence[bytes | None]] = dict.fromkeys(KEYS, (None,))
         self.restored_values: dict[int, PossibleValues] = {}
         self.replaced_ids: list[int] = []
+        self.answering = AnsweringShards(datacenter)
         self._datacenter = datacenter
         self._written_values: list[bytes] = []
         self._sessions: dict[str, list[_Session]] = {key: [] for key in KEYS}
@@ -100,6 +103,8 @@ class Production:
             slot = slot_of(key.encode())
             old_id, new_id = old_map.owner_of(slot).shard_id, self.shard_map.owner_of(slot).shard_id
             is_restored = old_map.find_shard(new_id) is None and new_id in self.restored_values
+            if is_restored:
+                self.answering.check_replacement(old_id, key)
             if is_restored and old_id not in running_ids:
                 self.possible_values[key] = self.restored_values[new_id][key]
 

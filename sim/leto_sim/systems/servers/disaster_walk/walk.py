@@ -6,6 +6,7 @@ end, the operator repairs the cluster as the manual says, and every key must be 
 """
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from re import compile as pattern
 from typing import Final
@@ -16,7 +17,7 @@ from leto.kv import KeyValueMachine
 from leto.kv.sharding.changes import HeldSlots
 from leto.kv.sharding.shard_map import Shard
 from leto.kv.sharding.slots import SLOT_COUNT
-from leto.resp import OK, ErrorReply
+from leto.resp import OK, ErrorReply, Reply
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.runs.walk import Walk, action
 from leto_sim.runs.walk_scenario import Step, WalkScenario
@@ -37,6 +38,8 @@ _ATTEMPTS_MAX: Final = 30
 _MACHINES_MAX: Final = 12
 _CUT_COUNT: Final = 3
 _CUT_DELAYS_US: Final = (20 * MS, 2 * SECOND)  # a step often sends its command at once
+_OUTAGE_WAITS_US: Final = (0, 2 * SECOND, 12 * SECOND)  # a silence must last ten seconds
+_SLOW_LOAD_US: Final = 15 * SECOND
 _SPLIT_SLOTS: Final = (3_301, 11_298, 15_495)  # at and next to the slots of the keys
 _SUGGESTED_OPTION: Final = pattern(r"REPLACE \d+-\d+")
 
@@ -372,12 +375,59 @@ class DisasterWalk(Walk):
             datacenter.run_for(
                 rng.choice((0, 2, 2)) * _SETTLE_US
             )  # a shard counts as alive for 10 s
-            datacenter.execute(
-                machine.address, f"RAFT MEET {rng.choice(production.running).address}"
-            )
+            self._meet(machine, rng.choice(production.running).address)
             self._settle()
             if rng.randrange(2):
                 self.restart_shard(rng)
+
+    @action(share=0.5, weight=1.5)
+    def replace_shard_in_outage(self, rng: Random) -> None:
+        """Try to replace a shard that stops, starts or loads, while the others restart or pause."""
+        production, datacenter = self._production, self._datacenter
+        shard = rng.choice(production.shard_map.shards)
+        targets = datacenter.machines_of(shard.shard_id)
+        survivors = [machine for machine in production.running if machine not in targets]
+        if not (targets and survivors) or len(datacenter.machines) >= _MACHINES_MAX:
+            return
+        copy = self._restore_newest_backup(shard)
+        self._wait_until_cuts_end()
+        for _ in range(rng.randint(1, 2)):
+            changes = [
+                partial(rng.choice((_stop, _stop, self._restart, self._load_slowly)), targets),
+                partial(rng.choice((self._restart, _pause, _resume)), survivors),
+            ]
+            for change in rng.sample(changes, len(changes)):
+                change()
+                datacenter.run_for(rng.choice(_OUTAGE_WAITS_US))
+        _resume(survivors)
+        for _ in range(3):  # the first attempts may come before an election
+            if self._meet(copy, rng.choice(survivors).address) == OK:
+                break
+            datacenter.run_for(_RETRY_US)
+        datacenter.run_until(lambda: not any(map(_is_loading, targets)), _SLOW_LOAD_US)
+        self._settle()
+
+    def _restart(self, machines: Sequence[DatacenterMachine]) -> None:
+        """Kill and start servers, and run until they have read their logs."""
+        _stop(machines)
+        for machine in machines:
+            self._datacenter.start(machine)
+        self._datacenter.run_until(lambda: all(each.view for each in machines), _SETTLE_US)
+
+    def _load_slowly(self, machines: Sequence[DatacenterMachine]) -> None:
+        """Restart servers, and stall their disks while they load their snapshots."""
+        for machine in machines:
+            self._restart([machine])
+            disk_queue = None if machine.process is None else machine.process.disk_queue
+            if disk_queue is not None and _is_loading(machine):
+                disk_queue.stall(_SLOW_LOAD_US)
+
+    def _meet(self, machine: DatacenterMachine, arguments: str) -> Reply:
+        """Send RAFT MEET to a machine, and tell the model unless it is certainly rejected."""
+        reply = self._datacenter.execute(machine.address, f"RAFT MEET {arguments}")
+        if "nothing was changed" not in str(reply):
+            self._production.answering.on_meet()
+        return reply
 
     @action(share=0.9, weight=3)
     def meet(self, rng: Random) -> None:
@@ -385,15 +435,12 @@ class DisasterWalk(Walk):
         running = self._datacenter.running
         leaders = [machine for machine in running if machine.is_leader]
         if leaders:
-            address, command = (
-                rng.choice(leaders).address,
-                f"RAFT MEET {rng.choice(running).address}",
-            )
-            reply = self._datacenter.execute(address, command)
+            leader, address = rng.choice(leaders), rng.choice(running).address
+            reply = self._meet(leader, address)
             if isinstance(reply, ErrorReply) and (
                 option := _SUGGESTED_OPTION.search(reply.message)
             ):
-                self._datacenter.execute(address, f"{command} {option.group()}")
+                self._meet(leader, f"{address} {option.group()}")
             self._settle()
 
     @action(share=0.4)
@@ -468,10 +515,8 @@ class DisasterWalk(Walk):
             if machine.is_leader and datacenter.execute(machine.address, "RAFT SPLIT CANCEL") == OK:
                 return
         machine = self._restore_newest_backup(lost_shard)
-        command = f"RAFT MEET {production.running[0].address}"
-        self._repeat_until_true(
-            lambda: datacenter.execute(machine.address, command) == OK, "RAFT MEET is rejected"
-        )
+        address = production.running[0].address
+        self._repeat_until_true(lambda: self._meet(machine, address) == OK, "RAFT MEET is rejected")
         # Until gossip has reached the other shards, the lost one seems to need another replacement.
         self._wait_until_cuts_end()
         self._settle()
@@ -483,6 +528,27 @@ class DisasterWalk(Walk):
                 return
             self._datacenter.run_for(_RETRY_US)
         raise PropertyViolated(REPAIR_SUCCEEDS, failure_message)
+
+
+def _stop(machines: Sequence[DatacenterMachine]) -> None:
+    for machine in machines:
+        machine.stop()
+
+
+def _pause(machines: Sequence[DatacenterMachine]) -> None:
+    for machine in machines:
+        if machine.process is not None:
+            machine.process.pause()
+
+
+def _resume(machines: Sequence[DatacenterMachine]) -> None:
+    for machine in machines:
+        if machine.process is not None:
+            machine.process.resume()
+
+
+def _is_loading(machine: DatacenterMachine) -> bool:
+    return machine.view is not None and machine.view.storage.is_restoring
 
 
 def _remembers_any(machine: DatacenterMachine, witnesses: Sequence[DatacenterMachine]) -> bool:
