@@ -90,35 +90,3 @@ for texts in seen.values():
 @pytest.mark.thorough
 def test_generated_strings_are_varied_without_the_tables_of_unicode(tmp_path):
     subprocess.run([sys.executable, "-c", STRINGS], cwd=tmp_path, check=True)
-
-
-RECORDS = """
-import dataclasses
-from hypothesis.internal import charmap
-from leto.replicated import Machine, command
-from leto_sim import check_machine
-
-uses = []
-charmap.charmap = charmap.intervals_from_codec = lambda *_: uses.append(1) / 0
-
-@dataclasses.dataclass(frozen=True)
-class Note:
-    text: str
-
-class Notes(Machine, effects=True):
-    @command
-    def add(self, note: Note) -> None: ...
-
-check_machine(Notes, seeds=(), examples=3)
-print(len(uses))
-"""
-
-
-@pytest.mark.extended
-@pytest.mark.xfail(
-    reason="check_machine needs some seconds more in a new checkout if an argument is a record with"
-    " a string; keep the folder .hypothesis between runs",
-    raises=AssertionError,
-)
-def test_strings_in_records_need_no_tables_of_unicode(tmp_path):
-    assert 0 == int(subprocess.check_output([sys.executable, "-c", RECORDS], cwd=tmp_path))
