@@ -3,6 +3,8 @@
 A driver such as `CounterNode` has three jobs. It passes events to the Raft core, one at a time
 (`drive`). It performs the actions that the core returns (`perform`). And it moves bytes between the
 nodes (`receive`, `send_to`). Run it with `python -m examples.counter_asyncio`.
+
+Its members are fixed. `sqlite_driver.py` shows how to add one, and how to replace a lost disk.
 """
 
 import asyncio
@@ -69,9 +71,10 @@ class CounterNode:
 
     async def next_event(self) -> ev.Event | Done:
         """Wait for the next event, or return `TimerFired` at the core's deadline."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds_until(self.raft.deadline)):
-                return await self.events.get()
+        if timeout_s := seconds_until(self.raft.deadline):  # a due timer goes before the queue
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    return await self.events.get()
         return ev.TimerFired()
 
     def perform(self, action: act.Action) -> None:

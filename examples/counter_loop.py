@@ -3,6 +3,8 @@
 There are no threads, sockets or coroutines. In each frame, a node handles its queued events and its
 timer. The three nodes run in one process and exchange messages through queues. The disk is real,
 and blocks the frame. Run it with `python -m examples.counter_loop`.
+
+Its members are fixed. `sqlite_driver.py` shows how to add one, and how to replace a lost disk.
 """
 
 import contextlib
@@ -55,11 +57,13 @@ class CounterNode:
         return answer
 
     def frame(self) -> None:
-        """Handle all queued events, and the timer if it has expired."""
-        while self.events:
+        """Handle all queued events, and the timer whenever it is due."""
+        while True:
+            if self.raft.deadline is not None and self.raft.deadline <= now_us():
+                self.handle(ev.TimerFired())  # a due timer goes before the queue
+            if not self.events:
+                return
             self.handle(self.applier.restored(self.events.popleft()))
-        if self.raft.deadline is not None and self.raft.deadline <= now_us():
-            self.handle(ev.TimerFired())
 
     def handle(self, event: ev.Event) -> None:
         """Pass one event to the core, and perform the resulting actions."""

@@ -1,4 +1,7 @@
-"""A port of `counter_asyncio` to trio. Run it with `python -m examples.counter_trio`."""
+"""A port of `counter_asyncio` to trio. Run it with `python -m examples.counter_trio`.
+
+Its members are fixed. `sqlite_driver.py` shows how to add one, and how to replace a lost disk.
+"""
 
 import contextlib
 import math
@@ -66,8 +69,9 @@ class CounterNode:
 
     async def next_event(self) -> ev.Event | Done:
         """Wait for the next event, or return `TimerFired` at the core's deadline."""
-        with trio.move_on_after(seconds_until(self.raft.deadline)):
-            return await self.events.receive()
+        if timeout_s := seconds_until(self.raft.deadline):  # a due timer goes before the queue
+            with trio.move_on_after(timeout_s):
+                return await self.events.receive()
         return ev.TimerFired()
 
     def perform(self, action: act.Action) -> None:
