@@ -5,6 +5,7 @@ reconnect, subscribe again and flush their caches, while an unknown error ends a
 that holds requests (see `leto.server.log.availability`) behaves like a Redis that is down:
 
 - It closes a connection in place of any error that means that a node or shard cannot serve.
+- While it starts, it closes the connection of a login (see `leto.server.keys.routing`).
 - In an outage, it closes the connections that wait for its log. New ones are closed at the next
   poll, which also keeps their clients from reconnecting in a tight loop.
 
@@ -19,7 +20,8 @@ their caches instead.
 
 Invariants:
     1. A held write is never sent to the log after either side has closed its connection.
-    2. Operators, other nodes and subscribers of `+switch-master` stay connected.
+    2. Operators, other nodes and subscribers of `+switch-master` stay connected once they have
+       logged in.
 """
 
 from __future__ import annotations

@@ -19,6 +19,7 @@ from leto_adapters.cluster_client.connection import (
 from leto_adapters.commands import recover
 from leto_adapters.recovery.nodes import Network, find_running_nodes
 from leto_adapters.recovery.observations import NodeState
+from tests.leto.server.clients.test_outages import RECOMMENDED
 from tests.support.sites import address
 
 pytestmark = pytest.mark.extended
@@ -221,3 +222,20 @@ def test_a_frozen_node_does_not_answer(new_protected_site):
         log_in(site.machines[0])
 
     assert not isinstance(raised.value, NotServing)
+
+
+@pytest.mark.parametrize("has_leader", [False, True], ids=["no leader", "leader"])
+@pytest.mark.parametrize("sizes", [(1,), (1, 1)], ids=["alone", "beside a shard"])
+def test_a_node_that_looks_down_to_applications_is_starting_for_letos_commands(
+    new_protected_site, capsys, sizes, has_leader
+):
+    site = new_protected_site(*sizes)
+    machine = site.machines[-1]
+    machine.settings = attrs.evolve(machine.settings, limits=RECOMMENDED)
+    keep_loading(site, machine, has_leader=has_leader)
+
+    with pytest.raises(NotServing, match=r"is still starting$"):
+        log_in(machine)
+    for secret in ("", SECRET):
+        (step,) = plan(site, capsys, secret=secret)["steps"]
+        assert step["text"].endswith("has loaded its data")
