@@ -1,5 +1,6 @@
 """An upgrade replaces the installation while the old release still runs."""
 
+import os
 import shutil
 import signal
 from pathlib import Path
@@ -35,7 +36,7 @@ def installation(tmp_path, monkeypatch):
     for package in (leto, leto_adapters, lupa):
         shutil.copytree(Path(package.__file__).parent, site / package.__name__)
     (site / "leto_raft-1.0.dist-info").mkdir()
-    monkeypatch.setenv("PYTHONPATH", str(site))
+    monkeypatch.setenv("PYTHONPATH", str(site), prepend=os.pathsep)
     monkeypatch.setenv("PYTHONSAFEPATH", "1")
     return site
 
