@@ -151,7 +151,7 @@ def test_members_that_have_lost_their_disks_are_named_as_such(new_node, capsys):
         f"the node at 127.0.0.1:{n.port} has started without the data of {n.name}" for n in lost
     ]
     assert wait_until(lambda: all(text in shown() for text in told), timeout_s=30), shown()
-    assert "leto recover" in shown()
+    assert f"run leto recover --address {everywhere}" in shown()
 
 
 def test_what_is_wrong_is_one_line(free_port, capsys):

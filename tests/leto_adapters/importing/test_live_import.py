@@ -163,3 +163,13 @@ def test_the_spool_frees_its_disk_space_unless_it_must_rewind(tmp_path):
 
         assert b"snapshot" == spool.read(0)
         assert 0 == path.stat().st_size
+
+
+def test_a_snapshot_of_a_newer_format_is_called_too_new():
+    with closing(
+        source.SourceServer(Server(FIRST, None), Report(), Scratch(), has_all_keys=True)
+    ) as server:
+        server.spool.write(b"REDIS0015\x40\x03key")
+
+        with pytest.raises(Failed, match=r"first:6379 is too new.* without --follow"):
+            server.check_dump()
