@@ -23,6 +23,7 @@ class SystemUnderTest:
     invariants: tuple[Invariant, ...] = ()
     faults: tuple[ScheduledFault, ...] = ()  # in addition to the scenario's plan
     compares_every_content: bool = False  # compare after each command, not only at snapshots
+    advances_time: bool = False  # whether clients stamp the workload's calls with the virtual time
     tally: Tally | None = attrs.field(default=None, eq=False, repr=False)  # of generated calls
     _outcomes: Outcomes = attrs.field(factory=dict, init=False, eq=False, repr=False)
 

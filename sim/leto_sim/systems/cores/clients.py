@@ -28,6 +28,7 @@ class NodeClient(Client[CoreProcess, NodeId]):
         name, rng = f"c{client_index + 1}", stream(cluster.seed, "client", client_index)
         workload, profile = cluster.system.workload, cluster.scenario.client_profile
         super().__init__(name, cluster.scheduler, workload, profile, rng, history)
+        self.stamps_calls = cluster.system.advances_time
         self._cluster = cluster
         self._stale_policies = {ReadPolicy.STALE}
         if cluster.scenario.breaks_clock_bound:  # clock errors exceed what leases tolerate

@@ -37,7 +37,7 @@ class ProgramClientPool:
         """Create an empty pool. Its clients choose among the read `policies` that are safe."""
         self.history: list[HistoryEntry] = []
         self.cluster = cluster
-        self.workload = system.workload
+        self.workload, self.stamps_calls = system.workload, system.advances_time
         self.profile = profile
         is_leased = cluster.scenario.reads is ReadMode.LEASE
         self.policies = [ReadPolicy.INDEX, *([ReadPolicy.LEASE] if is_leased else [])]
@@ -76,6 +76,7 @@ class ProgramClient(Client[ServerMachine, str]):
         rng = stream(cluster.scenario.seed, "program", name)
         workload, history = client_pool.workload, client_pool.history
         super().__init__(name, cluster.scheduler, workload, profile, rng, history)
+        self.stamps_calls = client_pool.stamps_calls
         self._pool = client_pool
 
     def _choose_node(self, _requests: Sequence[OpenRequest]) -> ServerMachine | None:

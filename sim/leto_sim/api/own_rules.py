@@ -1,0 +1,48 @@
+"""The share of a user's own rules among the steps of a `ClusterStateMachine`: about half.
+
+Hypothesis has no weights for rules, so this module uses two of its internals:
+
+1. It draws each rule from a list. A rule that is in the list several times is drawn more often.
+2. Each example disables a random part of the rules (swarm testing). That suits faults, but a
+   caller's mistake needs all of its rules. So the user's rules stay enabled.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import Any, Final
+
+import attrs
+from hypothesis.stateful import Rule, RuleBasedStateMachine
+
+_OWN_ENTRIES: Final = 8  # about as many as an example enables of the built-in rules
+
+
+def own_rules(rules: Sequence[Rule], base: type) -> list[Rule]:
+    """Return the rules that the class `base` does not define."""
+    return [each for each in rules if each.function.__module__ != base.__module__]
+
+
+def with_own_rules_repeated(rules: Sequence[Rule], base: type) -> list[Rule]:
+    """Return the list from which Hypothesis should draw. It may be given such a list again."""
+    distinct = list({id(each): each for each in rules}.values())
+    own = own_rules(distinct, base)
+    return distinct + own * (round(_OWN_ENTRIES / len(own)) - 1) if own else distinct
+
+
+@attrs.frozen
+class _Flags:
+    """Hypothesis's `FeatureFlags` for the rules of one example, with some always enabled."""
+
+    drawn: Any
+    always_enabled: Collection[str]
+
+    def is_enabled(self, name: str) -> bool:
+        return name in self.always_enabled or bool(self.drawn.is_enabled(name))
+
+
+def keep_enabled(state: RuleBasedStateMachine, rules: Sequence[Rule]) -> None:
+    """Keep Hypothesis from disabling these rules in the example that `state` runs."""
+    strategy: Any = vars(state)["_rules_strategy"]
+    names = {each.function.__name__ for each in rules}
+    strategy.enabled_rules_strategy = strategy.enabled_rules_strategy.map(
+        lambda drawn: _Flags(drawn, names)
+    )
