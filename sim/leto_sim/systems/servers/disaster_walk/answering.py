@@ -40,7 +40,7 @@ class AnsweringShards:
                 self._replaceable_ids.add(shard_id)
 
     def check_replacement(self, shard_id: int, key: str) -> None:
-        """Fail if the shard that has lost `key` to a backup was not silent at any RAFT MEET."""
+        """Fail if the shard that has lost `key` to a backup was not silent at a RAFT MEET."""
         if shard_id in self._last_answer_at and shard_id not in self._replaceable_ids:
             raise PropertyViolated(
                 ANSWERING_SHARD_STAYS,
@@ -58,4 +58,5 @@ class AnsweringShards:
         for shard_id, since in self._answers_since.items():
             if scheduler.now - since >= _NOTICED_AFTER_US:
                 self._last_answer_at[shard_id] = scheduler.now
+                self._replaceable_ids.discard(shard_id)
         scheduler.after(_SAMPLE_INTERVAL_US, self._sample)

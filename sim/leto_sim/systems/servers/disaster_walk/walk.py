@@ -39,7 +39,8 @@ _MACHINES_MAX: Final = 12
 _CUT_COUNT: Final = 3
 _CUT_DELAYS_US: Final = (20 * MS, 2 * SECOND)  # a step often sends its command at once
 _OUTAGE_WAITS_US: Final = (0, 2 * SECOND, 12 * SECOND)  # a silence must last ten seconds
-_SLOW_LOAD_US: Final = 15 * SECOND
+_OUTAGES_MAX: Final = 4
+_SLOW_LOAD_US: Final = 25 * SECOND
 _SPLIT_SLOTS: Final = (3_301, 11_298, 15_495)  # at and next to the slots of the keys
 _SUGGESTED_OPTION: Final = pattern(r"REPLACE \d+-\d+")
 
@@ -386,26 +387,41 @@ class DisasterWalk(Walk):
         production, datacenter = self._production, self._datacenter
         shard = rng.choice(production.shard_map.shards)
         targets = datacenter.machines_of(shard.shard_id)
-        survivors = [machine for machine in production.running if machine not in targets]
+        survivors = [machine for machine in production.machines if machine not in targets]
         if not (targets and survivors) or len(datacenter.machines) >= _MACHINES_MAX:
             return
         copy = self._restore_newest_backup(shard)
         self._wait_until_cuts_end()
-        for _ in range(rng.randint(1, 2)):
+        for _ in range(_OUTAGES_MAX):
+            for machine in (*targets, *survivors):
+                datacenter.start(machine)
+            datacenter.run_for(2 * _SETTLE_US)
+            self._run_outage(targets, survivors, rng)
+            reply = self._meet(copy, rng.choice(survivors).address)
+            if "is still running" not in str(reply):  # it may have come before an election
+                datacenter.run_for(_RETRY_US)
+                self._meet(copy, rng.choice(survivors).address)
+            datacenter.run_until(lambda: not any(map(_is_loading, targets)), _SLOW_LOAD_US)
+            self._settle()
+            if shard.shard_id in production.replaced_ids:
+                return
+
+    def _run_outage(
+        self,
+        targets: Sequence[DatacenterMachine],
+        survivors: Sequence[DatacenterMachine],
+        rng: Random,
+    ) -> None:
+        """Disturb both sides in any order, with random waits. In the end, the survivors run."""
+        for _ in range(rng.choice((1, 1, 2))):
             changes = [
                 partial(rng.choice((_stop, _stop, self._restart, self._load_slowly)), targets),
                 partial(rng.choice((self._restart, _pause, _resume)), survivors),
             ]
             for change in rng.sample(changes, len(changes)):
                 change()
-                datacenter.run_for(rng.choice(_OUTAGE_WAITS_US))
+                self._datacenter.run_for(rng.choice(_OUTAGE_WAITS_US))
         _resume(survivors)
-        for _ in range(3):  # the first attempts may come before an election
-            if self._meet(copy, rng.choice(survivors).address) == OK:
-                break
-            datacenter.run_for(_RETRY_US)
-        datacenter.run_until(lambda: not any(map(_is_loading, targets)), _SLOW_LOAD_US)
-        self._settle()
 
     def _restart(self, machines: Sequence[DatacenterMachine]) -> None:
         """Kill and start servers, and run until they have read their logs."""
