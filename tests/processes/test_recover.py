@@ -1,4 +1,4 @@
-"""Four disasters on real nodes with running clients, handled as an operator would.
+"""Disasters on real nodes with running clients, handled as an operator would.
 
 The operator reads only the text that `leto status` and `leto recover` print. `systemctl` stands for
 starting and stopping a node's process.
@@ -18,6 +18,7 @@ import pytest
 from leto.resp import OK, ErrorReply
 from leto_adapters.processes import NodeProcess, wait_until
 from tests.support.real_nodes import free_ports
+from tests.support.releases import PREVIOUS_RELEASE, unpack
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 
@@ -68,6 +69,7 @@ class Site:
         self.all_nodes = list(self.nodes.values())
         self.addresses = ",".join(f"127.0.0.1:{port}" for port in ports.values())
         self.writer = Writer(self)
+        self.before_recover = lambda: None
 
     def boot(self, shards):
         for node in self.all_nodes:
@@ -117,6 +119,7 @@ class Site:
         """Run `leto recover`, and do what it prints until it has ended. Return all its output."""
         command, outputs = ["recover", *arguments, "-a", self.addresses], []
         for _ in range(12):
+            self.before_recover()
             exit_code, output = self.leto(*command)
             outputs.append(output)
             if exit_code != 3:
@@ -240,6 +243,34 @@ def test_a_lost_shard(new_site):
     assert "--stopped b1,b2,b3" in output
     assert [] == site.missing_keys(keys)
     assert [] == site.missing_keys([key for key in site.writer.acknowledged if key[1] == "b"])
+    site.assert_is_serving()
+
+
+@pytest.mark.parametrize("release", [None, PREVIOUS_RELEASE], ids=["this release", "previous one"])
+def test_a_lost_shard_whose_survivors_have_just_restarted(new_site, monkeypatch, release):
+    site = new_site(["a1", "a2"], ["b1"])
+    keys = list(site.writer.acknowledged)
+    assert wait_until(lambda: any((site.root / "archive").glob("b1-*/*.backup")), TIMEOUT_S)
+    site.writer.wait_for(100)
+    survivors = [site.nodes["a1"], site.nodes["a2"]]
+    checkout = release and unpack(release, site.root / "earlier")
+
+    def restart_survivors():
+        with monkeypatch.context() as patch:
+            if checkout:
+                patch.setenv("PYTHONSAFEPATH", "1")
+                patch.setenv("PYTHONPATH", f"{checkout}:{checkout}/adapters")
+            for node in survivors:
+                node.kill()
+            for node in survivors:
+                node.start()
+        assert wait_until(lambda: any(node.is_leading() for node in survivors), TIMEOUT_S)
+
+    site.destroy("b1")
+    site.before_recover = restart_survivors
+    site.recover("archive")
+
+    assert [] == site.missing_keys(keys)
     site.assert_is_serving()
 
 
