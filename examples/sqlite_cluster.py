@@ -34,7 +34,7 @@ def ask(nodes: Sequence[str], request: str, timeout_s: float = 10) -> str:
                 return reply
         time.sleep(0.02)
     reason = reply.removeprefix("retry: ")
-    raise TimeoutError(f"timed out ({reason}); a write may still take effect")
+    raise TimeoutError(f"{reason}. Is a majority of the nodes running? A write may still count.")
 
 
 def node_name(text: str) -> str:
