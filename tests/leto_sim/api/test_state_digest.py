@@ -1,5 +1,6 @@
 """Machines whose snapshots of equal states differ, and that supply a digest instead."""
 
+import pickle
 import sqlite3
 
 import pytest
@@ -10,6 +11,8 @@ from leto_sim import (
     SimulatedCluster,
     SimulationFailed,
     check_machine,
+    render,
+    replay_commands,
     simulate,
 )
 from leto_sim.levels import LEVELS
@@ -94,3 +97,59 @@ def test_check_machine_compares_digests():
     check(DigestedDatabase)
     with pytest.raises(MachineBroken, match="total 0"):
         check(LossySnapshots)
+
+
+class Journal:
+    """A correct machine. After a restore, its pickle no longer shares the string "kind"."""
+
+    def __init__(self):
+        self.entries = ["padding" * 40]
+
+    def apply(self, command):
+        self.entries.append({"kind": command.decode()})
+        return b""
+
+    def snapshot(self):
+        return pickle.dumps(self.entries)
+
+    def restore(self, content):
+        self.entries = pickle.loads(content)
+
+
+@pytest.mark.extended
+def test_the_report_of_different_pickles_shows_the_difference_and_names_the_remedy():
+    with pytest.raises(MachineBroken) as broken:
+        replay_commands(Journal, [b"first", b"second"])
+
+    lines = str(broken.value).splitlines()
+    assert 4 == sum("second" in line and "machine" in line for line in lines)
+    assert "state_digest()" in lines[-1]
+
+
+@both_levels
+def test_the_report_of_a_run_names_the_remedy_too(level):
+    cluster = SimulatedCluster(Database, level=level)
+    cluster.propose(b"1")
+    cluster.settle()
+    cluster.take_snapshot("id1")
+    cluster.run_for(500_000)
+    cluster.crash("id1")
+
+    with pytest.raises(SimulationFailed) as failed:
+        cluster.start("id1") or cluster.settle()
+
+    assert "state_digest()" in render(failed.value.result)
+
+
+def test_different_results_get_no_such_advice():
+    class Forgetful(Journal):
+        count = 0
+
+        def apply(self, command):
+            self.count += 1
+            return b"%d" % self.count
+
+    with pytest.raises(MachineBroken, match="different result") as broken:
+        replay_commands(Forgetful, [b"a", b"a"])
+
+    assert "state_digest" not in str(broken.value)
