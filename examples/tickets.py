@@ -1,12 +1,10 @@
-"""The tutorial's state machine, a ticket office: one version with a bug, and one without."""
+"""A machine of bytes, a ticket office: one version with a bug, and one without."""
 
 from collections.abc import Callable
 
 from leto.machine import StateMachine
 from leto_sim import (
-    ClusterView,
     CommandWorkload,
-    Invariant,
     MachineBroken,
     SimulatedResult,
     check_machine,
@@ -67,13 +65,9 @@ class BetterOffice(TicketOffice):
         self.next_seat, *self.returned = map(int, content.split())
 
 
-def seats_exist(cluster: ClusterView) -> str | None:
-    """Check that no office has accepted the return of an unsold seat."""
-    for node in cluster.running:
-        office = node.machine_as(TicketOffice)
-        if any(seat >= office.next_seat for seat in office.returned):
-            return f"{node.name} has {office.returned}, and would sell {office.next_seat} next"
-    return None
+def seats_exist(office: TicketOffice) -> bool:
+    """Check that an office has not accepted the return of an unsold seat."""
+    return all(seat < office.next_seat for seat in office.returned)
 
 
 def run(office: Callable[[], StateMachine], seed: int) -> SimulatedResult:
@@ -83,12 +77,12 @@ def run(office: Callable[[], StateMachine], seed: int) -> SimulatedResult:
         seed=seed,
         nodes=5,
         workload=CommandWorkload(commands=COMMANDS),
-        invariants=[Invariant("seats exist", seats_exist)],
+        invariants=[seats_exist],
     )
 
 
 def main() -> None:
-    """Print the output that the tutorial shows."""
+    """Print the report of the bug, and check the better office."""
     try:
         check_machine(TicketOffice, COMMANDS)
     except MachineBroken as broken:

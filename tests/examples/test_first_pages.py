@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from leto_adapters.processes import wait_until
+from tests.support.diffs import apply_diff
 from tests.support.installation import copy_checkout, install
 from tests.support.real_nodes import free_ports, is_free
 
@@ -156,6 +157,17 @@ def test_the_readme_shows_how_a_simulation_finds_a_bug(terminals, command):
     printed = terminals.run(f"! {command}")
 
     assert [] == [part for part in shown.split("...\n") if part not in printed], printed
+
+
+def test_the_readme_shows_the_repair_of_the_retry(terminals):
+    save_example(terminals, "test_retry.py")
+    [diff], file = (
+        re.findall(r"```diff\n(.*?)```", README, re.DOTALL),
+        terminals.folder / "test_retry.py",
+    )
+    file.write_text(apply_diff(file.read_text(), diff))
+
+    assert "1 passed" in terminals.run("pytest test_retry.py")
 
 
 def test_the_readme_shows_how_check_class_finds_the_same_race(terminals):

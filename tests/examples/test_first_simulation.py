@@ -1,24 +1,38 @@
-"""The code that the tutorials and guides quote matches the examples, and works as they say."""
+"""The code of the first tutorial and of its guide works as they say."""
 
 import re
-from pathlib import Path
-from textwrap import indent
+from functools import reduce
+from traceback import extract_tb
 
 import pytest
+from hypothesis import Phase, seed, settings
+from hypothesis.stateful import run_state_machine_as_test
 
 from examples import tickets
-from leto_sim import MachineBroken, check_machine
+from leto_sim import check_machine
+from tests.support.diffs import apply_diff
+from tests.support.pages import DOCS
 
-ROOT = Path(__file__).parents[2]
-TUTORIAL = ROOT / "docs" / "tutorial" / "first-simulation.md"
-HOW_TO = ROOT / "docs" / "how-to" / "test-your-own-state-machine.md"
+TUTORIAL = DOCS / "tutorial" / "first-simulation.md"
+HOW_TO = DOCS / "how-to" / "test-your-own-state-machine.md"
 PAGES = [TUTORIAL, HOW_TO]
-BLOCK = re.compile(r"<!-- (?P<source>.*?) -->\n```(?P<kind>\w+)\n(?P<code>.*?)```", re.DOTALL)
-BLOCKS = [match for page in PAGES for match in BLOCK.finditer(page.read_text())]
-QUOTES = [(block["source"], block["code"]) for block in BLOCKS if "/" in block["source"]]
-TESTS = [block["code"] for block in BLOCKS if block["source"] == "a test"]
-(CLASS,) = [block["code"] for block in BLOCKS if block["source"] == "the class"]
-TESTS += [CLASS + one["code"] for one in BLOCKS if one["source"] == "a test, after the class"]
+BLOCK = re.compile(r"<!-- (?P<source>.*?) -->\n```(?P<kind>\w+)\n(?P<code>[^`]*)```")
+SEEDS = range(10)
+FEW_EXAMPLES = """
+from hypothesis import settings
+for name in [name for name in globals() if name.startswith("Test")]:
+    globals()[name].settings = settings(max_examples=3, stateful_step_count=10)
+"""
+
+
+def blocks(source):
+    matches = [match for page in PAGES for match in BLOCK.finditer(page.read_text())]
+    return [match["code"] for match in matches if match["source"] == source]
+
+
+(SEATS,), (CLASS,) = blocks("test_seats.py"), blocks("the class")
+REPAIRED_SEATS = reduce(apply_diff, blocks("a repair"), SEATS)
+TESTS = [REPAIRED_SEATS, *(CLASS + code for code in blocks("a test, after the class"))]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
@@ -30,47 +44,83 @@ def test_every_block_of_python_says_what_it_is(page):
     )
 
 
-@pytest.mark.parametrize("source,code", QUOTES)
-def test_a_quotation_stands_in_its_file(source, code):
-    text = (ROOT / source).read_text()
-
-    assert any(indent(code, " " * depth) in text for depth in range(0, 20, 4))
-
-
-@pytest.mark.thorough
-def test_the_example_says_what_the_tutorial_shows(capsys):
-    tickets.main()
-
-    output = capsys.readouterr().out
-    shown = [block["code"] for block in BLOCKS if block["source"] == "output of examples.tickets"]
-    assert output == "\n".join(shown)
-
-
-@pytest.mark.thorough
-def test_the_bug_is_found_in_a_cluster_too_and_is_mended():
-    seeds = range(5)
-
-    failing = [seed for seed in seeds if tickets.run(tickets.TicketOffice, seed).violation]
-
-    assert len(failing) > len(seeds) / 2, "the tutorial says: with most seeds"
-    tickets.run(tickets.BetterOffice, failing[0]).raise_if_violated()
-
-
-@pytest.mark.thorough
-def test_the_shortest_list_of_commands_is_three_long():
-    with pytest.raises(MachineBroken) as broken:
-        check_machine(tickets.TicketOffice, tickets.COMMANDS, seeds=())
-
-    assert broken.value.finding is not None
-    assert (b"buy", b"return 1", b"buy") == broken.value.finding.commands
-
-
-@pytest.mark.parametrize("code", TESTS)
+@pytest.mark.parametrize("code", TESTS, ids=range(len(TESTS)))
 def test_the_tests_that_are_shown_pass(pytester, monkeypatch, code):
-    monkeypatch.setitem(check_machine.__kwdefaults__, "seeds", range(1))  # more only take time
-    monkeypatch.setitem(check_machine.__kwdefaults__, "examples", 20)
-    pytester.makepyfile(code)
+    monkeypatch.setitem(check_machine.__kwdefaults__, "examples", 20)  # more only take time
+    pytester.makepyfile(code + FEW_EXAMPLES)
 
     done = pytester.runpytest("-p", "leto_sim.pytest_plugin", "-p", "no:cacheprovider")
 
     done.assert_outcomes(passed=len(re.findall(r"^(?:def test_|Test)", code, re.MULTILINE)))
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("output", blocks("output"), ids=["class", "caller"])
+def test_the_tutorial_shows_what_pytest_prints(pytester, output):
+    command, _, shown = output.partition("\n")
+    pytester.makepyfile(test_seats=SEATS)
+
+    done = pytester.runpytest_subprocess(*command.split()[2:], "--hypothesis-seed=0")
+
+    printed = f"{done.stdout.str()}\n"
+    assert [] == [part for part in shown.split("...\n") if part not in printed]
+
+
+def finds_mistake(code, name, number):
+    """Search with Hypothesis's own defaults, and not those of this suite, but do not shrink."""
+    names = {"__name__": __name__}
+    exec(code, names)
+    defaults = settings(names[name].TestCase.settings, max_examples=100, derandomize=False)
+    unshrunk = settings(defaults, database=None, phases=[Phase.generate])
+    try:
+        run_state_machine_as_test(seed(number)(names[name]), settings=unshrunk)
+    except AssertionError as error:
+        if extract_tb(error.__traceback__)[-1].filename != "<string>":
+            raise  # it is not the page's own `assert`
+        return True
+    return False
+
+
+def caller(name):
+    (code,) = [code for code in TESTS if f"class {name}(" in code]
+    return code
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", ["Shop", "Workers", "Relay"])
+def test_most_seeds_find_the_mistake_of_a_caller(name, record_property):
+    broken = SEATS if name == "Shop" else re.sub("if .*:  # the repair.*", "if True:", caller(name))
+
+    count = sum(finds_mistake(broken, name, number) for number in SEEDS)
+
+    record_property("seeds that find it", count)
+    assert count >= 7
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("number", SEEDS)
+@pytest.mark.parametrize("name", ["Workers", "Relay"])
+def test_the_repair_of_a_caller_passes_with_the_same_seeds(name, number):
+    assert not finds_mistake(caller(name), name, number)
+
+
+@pytest.mark.thorough
+def test_the_example_of_bytes_reports_its_bug_and_passes_its_repair(capsys):
+    tickets.main()
+
+    output = capsys.readouterr().out
+    assert "replay_commands(TicketOffice, [b'buy', b'return 1', b'buy'])" in output
+    assert "BetterOffice: 200 lists of commands, 3 clusters, no complaint" in output
+
+
+@pytest.mark.thorough
+def test_that_bug_is_found_in_a_cluster_too():
+    seeds = range(5)
+
+    failing = [seed for seed in seeds if tickets.run(tickets.TicketOffice, seed).violation]
+
+    assert len(failing) > len(seeds) / 2
+    tickets.run(tickets.BetterOffice, failing[0]).raise_if_violated()
