@@ -1,5 +1,12 @@
 """Work in steps ends as if it were done at once."""
 
+from unittest.mock import patch
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from leto import steps as module
 from leto.steps import (
     ELEMENTS_AT_ONCE,
     EarlyResult,
@@ -7,6 +14,7 @@ from leto.steps import (
     release,
     run_steps,
     run_to_end,
+    sort_chunks,
     sort_in_steps,
 )
 
@@ -17,6 +25,26 @@ def test_elements_come_into_their_order_and_equal_ones_keep_theirs():
 
     assert sorted(scores) == run_steps(sort_in_steps(scores))
     assert [*map(repr, sorted(wholes))] == [*map(repr, run_steps(sort_in_steps(wholes)))]
+
+
+class Ranked(int):
+    """An integer that can be told apart from an equal one by its identity."""
+
+
+@pytest.mark.plain
+@given(
+    st.lists(st.lists(st.integers(-3, 3) | st.integers(), max_size=9), max_size=20),
+    st.integers(1, 12),
+    st.integers(2, 5),
+)
+def test_the_merge_equals_a_stable_sort_whatever_its_runs(numbers, run_length, runs_max):
+    chunks = [[*map(Ranked, chunk)] for chunk in numbers]
+    expected = sorted(element for chunk in chunks for element in chunk)
+
+    with patch.multiple(module, _SORTED_AT_ONCE=run_length, _MERGED_RUNS_MAX=runs_max):
+        actual = run_steps(sort_chunks(chunks))
+
+    assert [*map(id, expected)] == [*map(id, actual)]
 
 
 def test_no_step_sorts_many_elements():
