@@ -27,7 +27,8 @@ class Collection:  # not an `ABC`: its compiled subclasses would share one cache
 
     A *dump* is a value serialized as a flat sequence of byte strings.
 
-    Only `Keyspace` writes `generation`, `counted_bytes`, `indexed_expiry_ms` and `version`.
+    Only `Keyspace` writes `generation`, `counted_bytes`, `indexed_expiry_ms` and `version`, except
+    that a snapshot's reader sets the stored `version`.
     """
 
     __slots__ = (
@@ -85,6 +86,17 @@ class Collection:  # not an `ABC`: its compiled subclasses would share one cache
     @abstractmethod
     def load(self, strings: Sequence[bytes]) -> None:
         """Add the elements in the next strings of a dump, each of `strings_per_element` strings."""
+
+    def load_unsorted(self, strings: Sequence[bytes]) -> None:
+        """Like `load`, for a large value. Run `sort_loaded` before a command uses the value.
+
+        A type that keeps its elements in a sorted index overrides both, and so sorts only once.
+        """
+        self.load(strings)
+
+    def sort_loaded(self) -> Steps[None]:
+        """Sort in steps what `load_unsorted` has added. The default does nothing."""
+        yield from ()
 
     @classmethod
     def is_valid_dump(cls, _strings: Sequence[bytes]) -> bool:

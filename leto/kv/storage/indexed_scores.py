@@ -88,17 +88,21 @@ class IndexedScores:
 
     def extend(self, entries: list[Entry]) -> None:
         """Add entries whose members are all new. This is faster than calling `set` for each."""
-        self.add_unranked(entries)
+        self._index_by_member(entries)
         self._by_rank.update(entries)
 
-    def add_unranked(self, entries: Iterable[_SharedEntry]) -> None:
-        """Add new entries to the index by member only. Pass them to `append_ranks` later."""
+    def extend_unranked(self, entries: list[Entry]) -> None:
+        """Like `extend`, but faster for a large set. Ranks are wrong until `assign_ranks` ends."""
+        self._index_by_member(entries)
+        self._by_rank.extend(entries)
+
+    def assign_ranks(self) -> Steps[None]:
+        """Sort the entries in steps, after the last call of `extend_unranked`."""
+        return self._by_rank.sort()
+
+    def _index_by_member(self, entries: Iterable[_SharedEntry]) -> None:
         for entry in entries:
             self._by_member.set(entry[1], untrack_gc(entry))
-
-    def append_ranks(self, entries: list[_SharedEntry]) -> None:
-        """Give the next ranks to sorted entries that `add_unranked` has added."""
-        self._by_rank.extend_sorted(entries)
 
     def remove(self, member: bytes) -> bool:
         """Remove a member, and return whether it existed."""

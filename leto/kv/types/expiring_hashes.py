@@ -112,6 +112,24 @@ class ExpiringHash(Hash):
             if expiry_text:
                 self.expire_at(field, int(expiry_text))
 
+    def load_unsorted(self, strings: Sequence[bytes]) -> None:
+        """Like `load`, but leave the order of the expiry times to `sort_loaded`."""
+        for field, value, expiry_text in zip(
+            strings[::3], strings[1::3], strings[2::3], strict=True
+        ):
+            self.replace(field, value)
+            if expiry_text:
+                expires_at_ms = int(expiry_text)
+                self.expiry_by_field.set(field, expires_at_ms)
+                self.expiry_order.append((expires_at_ms, field))
+                self.size_bytes += len(field) + EXPIRY_OVERHEAD_BYTES
+                if self.next_expiry_ms is None or expires_at_ms < self.next_expiry_ms:
+                    self.next_expiry_ms = expires_at_ms
+
+    def sort_loaded(self) -> Steps[None]:
+        """Sort the expiry times in steps."""
+        return self.expiry_order.sort()
+
     @classmethod
     def is_valid_dump(cls, strings: Sequence[bytes]) -> bool:
         """Return whether the strings are triples of field, value and valid expiry time."""

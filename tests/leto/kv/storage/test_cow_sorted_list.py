@@ -6,11 +6,14 @@ import pytest
 from sortedcontainers import SortedList
 
 from leto.kv.storage.cow_sorted_list import CowSortedList
+from leto.steps import run_steps
+
+CHANGES = "add", "add", "remove", "remove", "update", "extend", "sort", "cut", "clear"
 
 
 def change_both(order, model, prng):
     """Make the same random change to a sorted list and to its model."""
-    match prng.choice(["add", "add", "remove", "remove", "update", "extend", "cut", "clear"]):
+    match prng.choice(CHANGES):
         case "add":
             element = prng.randrange(1_000)
             order.add(element)
@@ -25,7 +28,14 @@ def change_both(order, model, prng):
             model.update(elements)
         case "extend":
             elements = [max(model, default=0) + offset for offset in range(prng.randrange(10))]
-            order.extend_sorted(elements)
+            order.extend(elements)
+            model += elements
+        case "sort":
+            elements = [prng.randrange(1_000) for _ in range(prng.randrange(15))]
+            order.extend(elements[:5])
+            for element in elements[5:]:
+                order.append(element)
+            run_steps(order.sort())
             model += elements
         case "cut":
             start = prng.randrange(len(model) + 1)

@@ -37,6 +37,17 @@ def expiring(keyspace, *keys, due_ms):
         keyspace.expire_at(key, due_ms)
 
 
+def test_a_renewal_keeps_no_further_copy_of_the_key(keyspace):
+    expiring(keyspace, b"session", due_ms=100)
+    copy = bytes(bytearray(b"session"))
+    reference_count = sys.getrefcount(copy)
+
+    keyspace.expire_at(copy, 200)
+
+    assert reference_count == sys.getrefcount(copy)
+    assert (200, 200) == (keyspace.expires_at_ms(copy), keyspace.next_expiry_ms)
+
+
 def test_a_key_is_due_between_the_stamp_and_the_readers(keyspace):
     expiring(keyspace, b"k", due_ms=100)
     keyspace.put(b"stays", b"v")

@@ -1,4 +1,5 @@
 import itertools
+import random
 import struct
 
 import pytest
@@ -9,9 +10,11 @@ from leto.kv import KeyValueMachine
 from leto.kv.storage.databases import Databases
 from leto.kv.storage.keyspace import Keyspace
 from leto.kv.storage.snapshot import SnapshotReader, write_snapshot
+from leto.levels import COMMAND_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.sessions import Reply, SessionTable, Verdict
 from leto.sessions.snapshot import write_sessions
+from leto.steps import ELEMENTS_AT_ONCE, run_to_end
 
 HEADER = struct.pack(">8sQQ", b"leto-kv\x01", 7, 1)
 NO_SESSIONS = SessionTable().freeze()
@@ -182,3 +185,70 @@ def test_a_machine_with_collections_is_restored_whole(chunk_bytes):
     assert restored.read((b"HGET", b"h", b"g"), 57) is not None
     restored.advance_time(57)
     assert restored.read((b"HGET", b"h", b"g"), 57) is None
+
+
+def test_a_value_with_an_incomplete_element_is_refused():
+    machine = KeyValueMachine()
+    machine.apply((b"HSET", b"key", b"field", b"value"), 7)
+    two_strings, one_string = (struct.pack(">Q", count) + b"key" for count in (2, 1))
+    data = b"".join(machine.snapshot()).replace(two_strings, one_string)
+
+    with pytest.raises(SnapshotUnreadable, match="an incomplete element"):
+        SnapshotReader(Databases(), SessionTable()).read(data)
+
+
+def machine_with_large_indexes():
+    """Return a machine whose times and scores are random, and often equal."""
+    machine, rng = KeyValueMachine(), random.Random(1)
+    machine.set_command_level(COMMAND_LEVEL)
+    for number in range(ELEMENTS_AT_ONCE * 3 // 4):
+        for line in (
+            b"SET string:%d v PX %d",
+            b"DATABASE 3 SET string:%d v PX %d",
+            b"HSETEX small:%d PX %d FIELDS 1 f v",
+            b"PEXPIRE small:%d %d",
+        ):
+            machine.apply(tuple((line % (number, rng.randrange(1, 99))).split()), 7)
+        for line in (b"ZADD board %d m%d", b"HSETEX large PX %d FIELDS 1 f%d v"):
+            machine.apply(tuple((line % (rng.randrange(1, 99), number)).split()), 7)
+    return machine
+
+
+def load_chunks(machine, chunks):
+    machine.begin_restore()
+    for chunk in chunks:
+        machine.restore_chunk(chunk)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("sorts_in_steps", [True, False])
+def test_restored_keys_and_fields_expire_and_rank_as_the_original_ones(sorts_in_steps):
+    machine, restored = machine_with_large_indexes(), KeyValueMachine()
+    ranking = b"ZRANGE", b"board", b"0", b"-1"
+
+    load_chunks(restored, machine.snapshot(5_000))
+    if sorts_in_steps:
+        assert len([*restored.index_restored_data()]) > 1
+    restored.finish_restore()
+
+    assert machine.memory_bytes == restored.memory_bytes
+    assert machine.read(ranking, 7) == restored.read(ranking, 7)
+    for stamp_ms in (7, 8, 30, 70, 200):
+        for each in (machine, restored):
+            run_to_end(each.advance_time(stamp_ms))
+        assert machine.next_expiry_ms == restored.next_expiry_ms
+        assert machine.key_count == restored.key_count
+        assert machine.digest() == restored.digest()
+
+
+@pytest.mark.extended
+def test_a_restore_that_starts_again_keeps_nothing_of_the_first_attempt():
+    machine, restored = KeyValueMachine(), KeyValueMachine()
+    machine.apply((b"SET", b"key", b"value", b"PX", b"500"), 7)
+    load_chunks(restored, [*machine_with_large_indexes().snapshot(5_000)][:-1])
+
+    load_chunks(restored, machine.snapshot())
+    restored.finish_restore()
+
+    assert machine.digest() == restored.digest()
+    assert (507, machine.memory_bytes) == (restored.next_expiry_ms, restored.memory_bytes)

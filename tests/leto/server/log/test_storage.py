@@ -19,7 +19,7 @@ from leto.server.host.disk_queue import DiskQueue
 from leto.server.host.disk_space import DiskSpace
 from leto.server.host.timers import Timers
 from leto.server.host.turn import Turn
-from leto.server.log.storage import Storage
+from leto.server.log.storage import RESTORED_BYTES_PER_TURN, Storage
 from leto.server.world import BytesReceived, DiskJob
 from leto.wal import Owner, Recovered, SyncFile, WriteAt, create_log
 from tests.support import programs
@@ -452,6 +452,24 @@ def test_a_large_piece_is_restored_over_several_turns():
     assert restoring.timers.deadline is None
     assert machine.key_count == restoring.machine.key_count
     assert [SnapshotRestored(EntryId(1, 5))] == restoring.told
+
+
+@pytest.mark.parametrize("line", [b"SET key:%d v PX %d", b"ZADD board %d %d"])
+def test_times_and_scores_are_sorted_over_further_turns(line):
+    machine = KeyValueMachine()
+    for number in range(1, 3_000):
+        machine.apply(tuple((line % (number, number)).split()), 1)
+    content = b"".join(machine.snapshot())
+    assert len(content) < RESTORED_BYTES_PER_TURN
+
+    restoring = Restoring(content)
+    turns = 1
+    while restoring.storage.is_restoring:
+        restoring.timers.run()
+        turns += 1
+
+    assert turns >= 3
+    assert machine.digest() == restoring.machine.digest()
 
 
 def filled_snapshot():
