@@ -73,6 +73,7 @@ def list_parts(compiled: Path, plain: Path, *, is_trial: bool) -> list[Part]:
         part("speed.gaps", "--kills 20 --stops 10 --freezes 10", "--kills 2 --stops 1 --freezes 1"),
         part("faults.clients", "--times 10", "--times 1", "--node-modules=tests/applications"),
         part("speed.sessions", "--sessions 1000000", "--sessions 5000"),
+        part("speed.restart", "--rounds 3", "--rounds 2 --sessions 5000 --jobs 1000"),
         part("speed.database_peers", "--runs 5 --seconds 2", "--runs 1 --seconds 0.1", *database),
         part("speed.replicated_calls", "--rounds 7", "--rounds 2"),
         part("speed.hosts", "--runs 20", "--runs 1 --storm-seconds 1"),

@@ -9,6 +9,7 @@ import attrs
 
 from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PLAIN
 from benchmarks.speed.database_peers import FILE, POSTGRES
+from benchmarks.speed.restart import Restarts
 from benchmarks.speed.search import OWN_TOOLS, PEERS, REAL_BUGS, Comparison, Search
 from benchmarks.speed.sessions import Sessions, Timing
 from benchmarks.speed.throughput import ETCD, LETO
@@ -66,6 +67,7 @@ def format_sections(header: Header, results: Mapping[str, Result]) -> dict[str, 
         "failover": _failover(results["gaps"]),
         "clients": _clients(results["clients"]),
         "long work": _long_work(results["sessions"]),
+        "restarts": _restarts(header, results["restart"]),
         "database": _database(results["database_peers"]),
         "objects": _objects(results["replicated_calls"]),
         "search": _search(header, results["search"]),
@@ -212,6 +214,14 @@ def _long_work(result: Result) -> list[str]:
         for server in ("leto", "redis")
     )
     return [*Sessions(count=result["count"], leto=leto, redis=redis).lines()]
+
+
+def _restarts(header: Header, result: Result) -> list[str]:
+    conditions = (
+        f"Measured on {header.date}: commit `{header.commit}`, at a load average of"
+        f" {result['load']:.1f}."
+    )
+    return [*Restarts(times_s=result["times_s"], load=result["load"]).lines(), "", conditions]
 
 
 def _database_rates(database: Result) -> dict[str, Rounds]:

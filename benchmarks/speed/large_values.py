@@ -8,14 +8,14 @@ clients continuously send PING to the leader and to a follower.
 import contextlib
 import socket
 import sys
+import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 import attrs
 
-from benchmarks.speed.restart import pinging
 from benchmarks.support.client import HOST
 from benchmarks.support.cluster import Node, scratch_directory, three_nodes
 from benchmarks.support.processes import Failure
@@ -54,6 +54,26 @@ LPOP other 400000
 LTRIM other 1000 -1
 DEL other
 """
+
+
+@attrs.define
+class _Pings:
+    """A client that sends PING continuously. Only its own thread records latencies."""
+
+    node: Node
+    begun: threading.Event = attrs.Factory(threading.Event)
+    stop: threading.Event = attrs.Factory(threading.Event)
+    longest_s: float = 0.0
+
+    def work(self) -> None:
+        """Send PINGs until `stop` is set, and record the highest latency."""
+        with self.node.client() as client:
+            while not self.stop.is_set():
+                asked_s = time.monotonic()
+                client.call("PING")
+                self.longest_s = max(self.longest_s, time.monotonic() - asked_s)
+                self.begun.set()
+                self.stop.wait(0.001)
 
 
 @attrs.frozen(kw_only=True)
@@ -141,7 +161,7 @@ def _waits(leader: Node, follower: Node) -> Iterator[Wait]:
 def _wait(
     leader: Node, follower: Node, what: str, connection: socket.socket, request: bytes
 ) -> Wait:
-    with pinging(leader) as at_leader, pinging(follower) as at_follower:
+    with _pinging(leader) as at_leader, _pinging(follower) as at_follower:
         began_s = time.monotonic()
         _ask(connection, request)
         took_s = time.monotonic() - began_s
@@ -156,8 +176,8 @@ def _wait(
 
 def _write_together(leader: Node, follower: Node, request: bytes) -> Wait:
     """Send several large writes except for their last byte, and then complete them all at once."""
-    with contextlib.ExitStack() as open_, pinging(leader) as at_leader:
-        at_follower = open_.enter_context(pinging(follower))
+    with contextlib.ExitStack() as open_, _pinging(leader) as at_leader:
+        at_follower = open_.enter_context(_pinging(follower))
         connections = [open_.enter_context(_connect(leader)) for _ in range(TOGETHER)]
         for connection in connections:
             connection.sendall(request[:-1])
@@ -193,6 +213,20 @@ def _read_to(connection: socket.socket, last: bytes) -> None:
         if not data:
             raise Failure(f"the leader closed the connection after {end!r}")
         end = (end + data)[-2 * len(last) :]
+
+
+@contextlib.contextmanager
+def _pinging(node: Node) -> Generator[_Pings]:
+    """Send PINGs to a node throughout the block, which starts after the first reply."""
+    pings = _Pings(node)
+    thread = threading.Thread(target=pings.work, daemon=True)
+    thread.start()
+    try:
+        pings.begun.wait(ANSWER_WITHIN_S)
+        yield pings
+    finally:
+        pings.stop.set()
+        thread.join(ANSWER_WITHIN_S)
 
 
 def main() -> int:

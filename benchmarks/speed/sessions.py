@@ -41,9 +41,9 @@ FLUSH: Final = "`FLUSHALL ASYNC`, until the memory is free"
 
 _OPERATION_WITHIN_S: Final = 600.0
 _TTL_S: Final = 86_400
-_SESSIONS_PER_PIPELINE: Final = 500
+_ITEMS_PER_PIPELINE: Final = 500
 
-_Command = Sequence[str | int]
+Command = Sequence[str | int]
 
 
 @attrs.frozen(kw_only=True)
@@ -95,7 +95,7 @@ def _measure_leto(
     cluster: Cluster, scratch: Path, count: int, leto: Path | None
 ) -> dict[str, Timing]:
     leader = cluster.leader
-    _send_for_each(leader, range(count), _create)
+    send_for_each(leader, range(count), create_session)
     timings = {RENEWAL: _time(leader, partial(_renew_all, leader, count))}
     with leader.client() as client:
         wait_until_idle(client)  # the writes have started snapshots
@@ -111,10 +111,10 @@ def _measure_leto(
 
 
 def _measure_redis(redis: RedisServer, count: int) -> dict[str, Timing]:
-    _send_for_each(redis, range(count), _create)
+    send_for_each(redis, range(count), create_session)
     timings = {RENEWAL: _time(redis, partial(_renew_all, redis, count))}
     _wait_for_zero(redis, "persistence", "aof_rewrite_in_progress")
-    timings[SNAPSHOT] = _time(redis, partial(_rewrite_log, redis))
+    timings[SNAPSHOT] = _time(redis, partial(rewrite_log, redis))
     timings[RESTART] = _time_restart([redis], count)
     timings[FLUSH] = _time(redis, partial(_flush, redis))
     return timings
@@ -124,34 +124,38 @@ def _key(number: int) -> str:
     return f"key:{number:08}"
 
 
-def _create(number: int) -> list[_Command]:
+def create_session(number: int) -> list[Command]:
+    """Return the commands that create a session."""
     if number % 5:
         return [("SET", _key(number), "v" * 100, "EX", _TTL_S)]
     fields = "user", number, "seen", 1_700_000_000, "role", "member"
-    return [("HSET", _key(number), *fields), *_renew(number)]
+    return [("HSET", _key(number), *fields), *renew_session(number)]
 
 
-def _renew(number: int) -> list[_Command]:
+def renew_session(number: int) -> list[Command]:
+    """Return the command that renews a session's TTL."""
     return [("EXPIRE", _key(number), _TTL_S)]
 
 
-def _send_for_each(
-    server: Node | RedisServer, numbers: Sequence[int], commands: Callable[[int], list[_Command]]
+def send_for_each(
+    server: Node | RedisServer, numbers: Sequence[int], commands: Callable[[int], list[Command]]
 ) -> None:
+    """Send the commands for each number, in pipelines."""
     with server.client() as client:
-        for start in range(0, len(numbers), _SESSIONS_PER_PIPELINE):
-            batch = numbers[start : start + _SESSIONS_PER_PIPELINE]
+        for start in range(0, len(numbers), _ITEMS_PER_PIPELINE):
+            batch = numbers[start : start + _ITEMS_PER_PIPELINE]
             try:
                 client.call_many([command for number in batch for command in commands(number)])
             except (Refused, Unknown) as error:
-                raise Failure(f"after {start} sessions: {error}") from error
+                raise Failure(f"after {start} items: {error}") from error
 
 
 def _renew_all(server: Node | RedisServer, count: int) -> None:
-    _send_for_each(server, Random(1).sample(range(count), count), _renew)
+    send_for_each(server, Random(1).sample(range(count), count), renew_session)
 
 
-def _rewrite_log(redis: RedisServer) -> None:
+def rewrite_log(redis: RedisServer) -> None:
+    """Make redis-server replace its log with a snapshot, and wait for the end."""
     with redis.client() as client:
         client.call("BGREWRITEAOF")
     _wait_for_zero(redis, "persistence", "aof_rewrite_in_progress")
@@ -200,14 +204,14 @@ def _time_restart(servers: Sequence[Node | RedisServer], count: int) -> Timing:
     began_s = time.monotonic()
     for server in servers:
         server.program.start()
-    _wait("a read", lambda: any(_count_keys(server) is not None for server in servers))
+    _wait("a read", lambda: any(count_keys(server) is not None for server in servers))
     took_s = time.monotonic() - began_s
     key_count = count + 1  # with that of the probe
-    _wait("all sessions", lambda: all(_count_keys(server) == key_count for server in servers))
+    _wait("all sessions", lambda: all(count_keys(server) == key_count for server in servers))
     return Timing(took_s=took_s, longest_wait_s=None)
 
 
-def _count_keys(server: Node | RedisServer) -> object:
+def count_keys(server: Node | RedisServer) -> object:
     """Return the number of keys, or None if the server does not serve yet."""
     try:
         with Client(server.port) as client:

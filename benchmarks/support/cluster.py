@@ -266,6 +266,7 @@ class RedisServer:
 
     port: int
     program: Program
+    directory: Path
 
     def client(self) -> Client:
         """Open a new connection to the server."""
@@ -286,7 +287,7 @@ def redis_server(scratch: Path, *, syncs: bool = True) -> Generator[RedisServer]
     program.start()
     try:
         wait_until("redis-server answers", lambda: _answers(port), timeout_s=READY_WITHIN_S)
-        yield RedisServer(port, program)
+        yield RedisServer(port, program, directory)
     finally:
         program.stop()
 

@@ -27,6 +27,7 @@ PORTS = range(10_000, 15_000)
 TERMINATE_WITHIN_S = 5.0
 POLL_S = 0.02
 _USER_TICKS_FIELD = 11  # `utime` in /proc/PID/stat, counted from the field after the name
+_CHILDREN_TICKS_FIELDS = 13, 14  # `cutime` and `cstime`
 
 
 class Failure(Exception):
@@ -110,8 +111,15 @@ class Program:
 
         Linux estimates it by sampling, and reports it in steps of 10 ms.
         """
+        return self._stat_field_s(_USER_TICKS_FIELD)
+
+    def children_s(self) -> float:
+        """Return the processor time of its child processes that have ended, in steps of 10 ms."""
+        return sum(map(self._stat_field_s, _CHILDREN_TICKS_FIELDS))
+
+    def _stat_field_s(self, field: int) -> float:
         after_name = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2]
-        return int(after_name.split()[_USER_TICKS_FIELD]) / os.sysconf("SC_CLK_TCK")
+        return int(after_name.split()[field]) / os.sysconf("SC_CLK_TCK")
 
 
 def processor_time_s(pid: int) -> float:

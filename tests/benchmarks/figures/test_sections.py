@@ -19,6 +19,7 @@ from benchmarks.speed import (
     hosts,
     memory,
     replicated_calls,
+    restart,
     search,
     sessions,
     throughput,
@@ -95,6 +96,9 @@ def results():
         "gaps": gaps.Gaps(gaps_s={loss: {"Leto": [0.04], "etcd": [1.2]} for loss in gaps.SIGNALS}),
         "clients": clients_result(),
         "sessions": sessions_result(),
+        "restart": restart.Restarts(
+            times_s={"9 jobs: a restart": {"Leto": [2, 9, 4], REDIS: [1, 3, 4]}}, load=0.5
+        ),
         "database_peers": database_peers.Outcome({case: [database_run] for case in DATABASE_CASES}),
         "replicated_calls": replicated_calls.Comparison(times),
         "hosts": hosts.Speeds(speeds=speeds, project_runs=1, peaks_mb=(1, 1)),
@@ -159,6 +163,14 @@ def test_long_work_shows_redis_server_only_where_it_has_the_operation(results):
 
     assert f"| {sessions.COMPARISON} | 3.00 s | 20 ms |  |  |" in section
     assert f"| {sessions.RESTART} | 4.00 s |  | 2.00 s |  |" in section
+
+
+def test_a_restart_is_compared_with_that_of_redis_server_in_the_same_round(results):
+    section = format_sections(HEADER, results)["restarts"]
+
+    # 2 / 1, 9 / 3 and 4 / 4
+    assert "| 9 jobs: a restart | 4.00 s | 2.00 (1.00 to 3.00) |" in section
+    assert "commit `0123abcd`, at a load average of 0.5" in section
 
 
 def test_the_figures_name_the_coming_release_and_the_measured_commit(results):
