@@ -70,3 +70,15 @@ def test_a_shell_understands_the_printed_flags(tmp_path, capsys):
     node, client = [shlex.split(line) for line in lines if line.startswith(" ")]
     assert [f"{folder}/{name}" for name in ("node.crt", "node.key", "ca.crt")] == node[1::2]
     assert ["redis-cli", "-p", "5379", "--tls", "--cacert", f"{folder}/ca.crt"] == client
+
+
+def test_the_key_of_another_ca_replaces_no_certificate(run_certs, tmp_path, capsys):
+    run_certs()
+    certs.create_certificates(tmp_path / "other", [])
+    (tmp_path / "other/ca.key").replace(tmp_path / "ca.key")
+    certificate = (tmp_path / "node.crt").read_bytes()
+
+    assert 1 == certs.main([str(tmp_path)])
+
+    assert "is not the key of the first certificate in" in capsys.readouterr().err
+    assert certificate == (tmp_path / "node.crt").read_bytes()
