@@ -96,6 +96,28 @@ def test_the_command_of_the_banner_connects(node):
     assert "PONG" in shell(f"{command} PING", typed=f"{PASSWORD}\n")[1]
 
 
+@pytest.mark.parametrize("command", ["status {}", "send {} PING", "recover {} --dry-run"])
+def test_a_command_names_the_tls_flags_that_it_lacks(node, folder, command):
+    path = shlex.quote(str(folder))
+    flags = f"-a {node.port} --password-file {path}/password"
+
+    assert "pass its CA to --cacert" in shell(f"leto {command.format(flags)}")[1]
+    flags += f" --cacert {path}/ca.crt"
+    assert "pass --cert and --key" in shell(f"leto {command.format(flags)}")[1]
+
+
+def test_the_advice_of_a_waiting_node_bootstraps_its_cluster(new_node, folder):
+    secure = (f"-requirepass={PASSWORD}", f"-secret={SECRET}", *flags_for(folder))
+    nodes = [new_node(name, *secure) for name in ("id1", "id2", "dead")]
+    for waiting in nodes[:2]:
+        waiting.flags += ("-join", ",".join(f"127.0.0.1:{node.port}" for node in nodes))
+        waiting.start()
+    status = f"leto status {flags_of(nodes[0], folder)}"
+    assert wait_until(lambda: "run leto send" in shell(status)[1], 60)
+
+    assert (0, "OK\n") == shell(re.search("run (leto send.*)", shell(status)[1])[1])
+
+
 def test_an_import_names_what_it_lacks_and_turns_eviction_on(
     node, folder, old_folder, start_old_server
 ):
