@@ -108,3 +108,18 @@ def test_a_node_does_not_start_with_a_certificate_from_a_sibling_ca(folder):
 )
 def test_the_expiry_of_a_root_counts_if_it_is_in_the_file(folder, authorities, days_left):
     assert days_left == load(folder, "node of ours", authorities).days_left
+
+
+@pytest.mark.xfail(strict=True, raises=TlsUnusable, reason="a CA's root is recognized by its name")
+def test_an_unrelated_root_may_have_the_name_of_the_missing_one(folder):
+    old_root = x509.load_pem_x509_certificate((folder / "root.crt").read_bytes())
+    key = ec.generate_private_key(ec.SECP256R1())
+    validity = old_root.not_valid_before_utc, old_root.not_valid_after_utc
+    new_root = (
+        x509.CertificateBuilder(old_root.subject, old_root.subject, key.public_key(), 1, *validity)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .sign(key, hashes.SHA256())
+    )
+    (folder / "new root.crt").write_bytes(new_root.public_bytes(Encoding.PEM))
+
+    assert OTHER_DAYS == load(folder, "node of ours", ["ours", "new root"]).days_left
