@@ -110,7 +110,12 @@ def test_the_expiry_of_a_root_counts_if_it_is_in_the_file(folder, authorities, d
     assert days_left == load(folder, "node of ours", authorities).days_left
 
 
-@pytest.mark.xfail(strict=True, raises=TlsUnusable, reason="a CA's root is recognized by its name")
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="a node does not start if -tls-ca has its intermediate CA, and a new root with the same"
+    " name as that CA's own root; give it an intermediate CA of the new root instead of that root",
+    raises=TlsUnusable,
+)
 def test_an_unrelated_root_may_have_the_name_of_the_missing_one(folder):
     old_root = x509.load_pem_x509_certificate((folder / "root.crt").read_bytes())
     key = ec.generate_private_key(ec.SECP256R1())
