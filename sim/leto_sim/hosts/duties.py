@@ -19,6 +19,9 @@ from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import SECOND
 
 SNAPSHOT_IS_SENT: Final = "a follower is sent the bytes that SnapshotTaken has described"
+NEGLECTED_DUTY: Final = "raft"
+"""The start of the topic of each notice about a driver's duty."""
+
 _OVERDUE_US: Final = 5 * SECOND
 _COMPLETIONS: Final[dict[type, tuple[type, ...]]] = {  # the usual one comes first
     act.Write: (ev.Written, ev.WriteFailed),
@@ -75,7 +78,7 @@ class DriverDuties:
         if type(event) is ev.TimerFired or self._status.role is not act.RoleName.LEADER:
             self._timer_served_at = self._active_us
         elif self._active_us - self._timer_served_at > self._config.election_timeout_max_us:
-            self._process.kernel.notices["raft TimerFired"] = (
+            self._process.kernel.notices[f"{NEGLECTED_DUTY} TimerFired"] = (
                 "a busy leader got no TimerFired for an election timeout, so it sent no heartbeats,"
                 " and no follower could catch up: check Node.deadline before you read more input"
             )
@@ -110,4 +113,4 @@ def missing_completions(drivers: Sequence[DriverDuties]) -> Iterator[tuple[str, 
                 f"the driver got {action.__name__}, but never reported {event}, for which the node"
                 " waits: report it when the action is done"
             )
-            yield f"raft {event}", notice
+            yield f"{NEGLECTED_DUTY} {event}", notice

@@ -7,6 +7,7 @@ from typing import Final
 import attrs
 
 from leto.raft.types import Micros
+from leto_sim.hosts.duties import NEGLECTED_DUTY
 from leto_sim.hosts.host import Host
 from leto_sim.hosts.journal import Entry, HostJournal
 from leto_sim.hosts.process import Kernel
@@ -60,8 +61,11 @@ def describe_cautions(kernel: Kernel) -> Iterator[str]:
 
 
 def describe_causes(entries: Sequence[Entry], kernel: Kernel) -> Iterator[str]:
-    """Yield the lines before which threads have stalled, and the damage of recent power losses."""
+    """Yield a driver's neglected duties, the stalls, and the damage of recent power losses."""
     yield from describe_cautions(kernel)
+    for topic, text in kernel.notices.items():
+        if topic.startswith(NEGLECTED_DUTY):
+            yield f"notice      {text}"
     yield from _describe_stalls(kernel.stalls)
     losses = [(entry, loss) for entry in entries for loss in entry.losses]
     if len(losses) > _CAUSES_MAX:
