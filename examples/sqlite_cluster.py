@@ -23,7 +23,7 @@ FOUND_HELP = "create a cluster, once; after a lost disk, this would create a sec
 def ask(nodes: Sequence[str], request: str, timeout_s: float = 10) -> str:
     """Send a request to each node in turn, until one gives a final reply, and return that."""
     deadline, addresses = time.monotonic() + timeout_s, itertools.cycle(map(address_of, nodes))
-    reply = "no node replies"
+    reason = "no leader replies"
     while time.monotonic() < deadline:
         with socket.socket(type=socket.SOCK_DGRAM) as udp, suppress(OSError):
             udp.settimeout(0.5)
@@ -32,8 +32,9 @@ def ask(nodes: Sequence[str], request: str, timeout_s: float = 10) -> str:
             reply = udp.recv(65_535).decode()
             if not reply.startswith("retry: "):
                 return reply
+            if reply != "retry: not leader":
+                reason = reply.removeprefix("retry: ")
         time.sleep(0.02)
-    reason = reply.removeprefix("retry: ")
     raise TimeoutError(f"{reason}. Is a majority of the nodes running? A write may still count.")
 
 

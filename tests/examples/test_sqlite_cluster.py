@@ -175,7 +175,7 @@ def test_a_mistake_on_the_command_line_gets_a_message(cluster):
     ]
 
     assert [
-        (1, "this directory already belongs to a cluster"),
+        (1, "a node has already used this directory"),
         (1, f"this directory belongs to {name}, not to {other}"),
         (2, "argument name: invalid node_name value: '99999'"),
     ] == [(result.returncode, result.stderr.strip().partition("error: ")[2]) for result in results]

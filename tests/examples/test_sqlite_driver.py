@@ -228,6 +228,41 @@ def test_an_impossible_removal_is_an_error(w):
     assert "error: the last voter cannot be removed" == ask(NAMES, "remove n1")
 
 
+@pytest.mark.parametrize("healthy", ["n1", "n2"])
+@pytest.mark.parametrize("is_leader_new", [False, True])
+@simulated
+def test_removing_the_wrong_member_after_a_lost_disk_is_refused(w, healthy, is_leader_new):
+    start_sqlite_cluster(w.hosts)
+    ask(NAMES, "101")
+    w.hosts[2].erase_disk()
+    w.hosts[2].start()
+    if is_leader_new:
+        w.hosts[0].kill()
+        w.hosts[0].start()
+    else:
+        time.sleep(0.5)
+
+    with pytest.raises(TimeoutError, match="the remaining voters would have no majority"):
+        ask(NAMES, f"remove {healthy}")
+
+    assert "ok" == ask(NAMES, "remove n3")
+    assert "101" == ask(["n3"], "get")
+
+
+@simulated
+def test_a_removed_node_that_is_started_again_says_what_it_needs(w, capsys):
+    start_sqlite_cluster(w.hosts)
+    w.hosts[2].kill()
+    ask(NAMES, "remove n3")
+    time.sleep(3)
+    capsys.readouterr()
+
+    w.hosts[2].start()
+    time.sleep(3)
+
+    assert "if it was removed, it needs an empty directory" in capsys.readouterr().out
+
+
 @world.test(hosts=4, seeds=2, long_delays=False)
 def test_a_member_follows_a_leader_that_has_joined_while_it_was_down(w):
     start_sqlite_cluster(w.hosts[:3])
@@ -247,8 +282,21 @@ def test_a_member_follows_a_leader_that_has_joined_while_it_was_down(w):
 def test_a_directory_is_founded_only_once(tmp_path):
     found("7001", tmp_path)
 
-    with pytest.raises(ValueError, match="already belongs to a cluster"):
+    with pytest.raises(ValueError, match="a node has already used this directory"):
         found("7001", tmp_path)
+
+
+@simulated
+def test_a_node_that_has_asked_to_join_cannot_found_a_cluster(w):
+    w.hosts[0].start(main, "n1", NAMES)
+    time.sleep(3)
+    w.hosts[0].kill()
+
+    def misuse():
+        with pytest.raises(ValueError, match="a node has already used this directory"):
+            found("n1")
+
+    w.hosts[0].run(misuse)
 
 
 @simulated
@@ -257,7 +305,7 @@ def test_a_members_directory_serves_neither_a_new_cluster_nor_another_name(w):
     w.hosts[1].kill()
 
     def misuse():
-        with pytest.raises(ValueError, match="already belongs to a cluster"):
+        with pytest.raises(ValueError, match="a node has already used this directory"):
             found("n2")
         with pytest.raises(ValueError, match="belongs to n2, not to n2:7002"):
             main("n2:7002", NAMES)
