@@ -11,7 +11,7 @@ from typing import Final
 
 _CONNECTING_COMMAND: Final = re.compile(
     r"run leto (?:remove (?P<name>\S+?)(?=[,.;]?(?:\s|$))"
-    r"|send(?P<address> --address \S+)?|recover(?! --set-aside))"
+    r"|(?:send|backup)(?P<address> --address \S+)?|recover(?! --set-aside)|upgrade)"
 )
 
 

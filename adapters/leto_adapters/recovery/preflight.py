@@ -17,7 +17,8 @@ from leto_adapters.recovery.plan import Phase, Plan, Rebuild, RestoreOrder, SetA
 _RISK_BY_CONDITION: Final = {
     "reload_failed": "would not start again: first correct its certificates or secrets",
     "disk_full": "has no space for new files beside its old ones: first free some",
-    "directory_deleted": "has its data only in memory: first save it with leto backup --local",
+    "directory_deleted": "has its data only in memory: first run leto backup --address {address}"
+    " --local FILE",
 }
 
 
@@ -71,7 +72,7 @@ def _check_health(shard: Shard, observations: Observations) -> Iterator[str]:
     for node in filter(None, map(observations.running_named, shard.names)):
         for name, risk in _RISK_BY_CONDITION.items():
             if name in node.conditions:
-                yield f"{node.name} {risk}"
+                yield f"{node.name} {risk.format(address=node.address)}"
 
 
 def _check_joins(shard: Shard, plan: Plan, observations: Observations) -> Iterator[str]:

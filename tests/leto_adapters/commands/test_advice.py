@@ -23,6 +23,8 @@ def flags_of(*arguments):
         ("run leto recover, which", f"run leto recover {FLAGS}, which"),
         ("run leto send RAFT FOUND", f"run leto send {FLAGS} RAFT FOUND"),
         ("run leto send --address b:1 RAFT", f"run leto send --address b:1 {LOGIN} RAFT"),
+        ("run leto backup --address b:1 --local", f"run leto backup --address b:1 {LOGIN} --local"),
+        ("or run leto upgrade. After", f"or run leto upgrade {FLAGS}. After"),
         ("run leto recover --set-aside DIR", "run leto recover --set-aside DIR"),
     ],
 )
