@@ -247,3 +247,11 @@ def test_redis_cli_gets_no_keys_if_it_asks_for_the_functions(new_node, redis_cli
     assert 1 == run.returncode
     assert "use FUNCTION DUMP" in run.stderr
     assert not (tmp_path / "functions.rdb").exists()
+
+
+def test_the_empty_filter_of_redis_cli_replica_is_accepted(new_node, redis_cli):
+    node = new_node("id1")
+    start(node)
+    command = [redis_cli, "-p", str(node.port), "REPLCONF", "rdb-filter-only", ""]
+
+    assert "OK\n" == subprocess.run(command, check=False, capture_output=True, text=True).stdout
