@@ -44,3 +44,12 @@ class Silence:
 def has_data_of(info: NodeInfo, shard: Shard) -> bool:
     """Return whether a node has a shard's log. While it loads, it answers INFO, but no gossip."""
     return info.cluster_id == shard.shard_id and not info.is_blank
+
+
+def is_starting_node_of(info: NodeInfo, shard: Shard) -> bool:
+    """Return whether a node with a member's name cannot tell yet if it has the shard's log.
+
+    A full disk keeps a node in that state for any length of time.
+    """
+    is_booting = info.node_id is None and info.damaged_node_id is None
+    return is_booting and any(node.name == info.name for node in shard.nodes)
