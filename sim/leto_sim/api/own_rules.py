@@ -5,12 +5,18 @@ Hypothesis has no weights for rules, so this module uses two of its internals:
 1. It draws each rule from a list. A rule that is in the list several times is drawn more often.
 2. Each example disables a random part of the rules (swarm testing). That suits faults, but a
    caller's mistake needs all of its rules. So the user's rules stay enabled.
+
+A false `assume` discards the whole example. With half of the steps, a rule that calls it would
+discard nearly all of them, so such a class keeps Hypothesis's own shares.
 """
 
 from collections.abc import Collection, Sequence
+from functools import lru_cache
+from inspect import isfunction, unwrap
 from typing import Any, Final
 
 import attrs
+from hypothesis import reject
 from hypothesis.stateful import Rule, RuleBasedStateMachine
 
 _OWN_ENTRIES: Final = 8  # about as many as an example enables of the built-in rules
@@ -21,11 +27,31 @@ def own_rules(rules: Sequence[Rule], base: type) -> list[Rule]:
     return [each for each in rules if each.function.__module__ != base.__module__]
 
 
-def with_own_rules_repeated(rules: Sequence[Rule], base: type) -> list[Rule]:
+@lru_cache  # each example asks
+def makes_assumptions(cls: type) -> bool:
+    """Return whether a method of the class names Hypothesis's `assume` or `reject`."""
+    attributes = [each for base in cls.__mro__ for each in vars(base).values()]
+    methods = filter(isfunction, map(unwrap, filter(isfunction, attributes)))
+    return any(
+        name == "assume" or method.__globals__.get(name) is reject
+        for method in methods
+        for name in method.__code__.co_names
+    )
+
+
+def favored_rules(rules: Sequence[Rule], cls: type, base: type) -> list[Rule]:
+    """Return the rules that get half of the steps: those that `cls` has added to `base`."""
+    if makes_assumptions(cls):
+        return []
+    return [each for each in rules if each.function.__name__ not in vars(base)]
+
+
+def with_favored_rules_repeated(rules: Sequence[Rule], cls: type, base: type) -> list[Rule]:
     """Return the list from which Hypothesis should draw. It may be given such a list again."""
     distinct = list({id(each): each for each in rules}.values())
-    own = own_rules(distinct, base)
-    return distinct + own * (round(_OWN_ENTRIES / len(own)) - 1) if own else distinct
+    favored = favored_rules(distinct, cls, base)
+    repetitions = round(_OWN_ENTRIES / len(favored)) - 1 if favored else 0
+    return distinct + favored * repetitions
 
 
 @attrs.frozen
