@@ -1,5 +1,6 @@
 """Work in steps ends as if it were done at once."""
 
+from random import Random
 from unittest.mock import patch
 
 import pytest
@@ -51,6 +52,31 @@ def test_no_step_sorts_many_elements():
     steps = sort_in_steps(range(10 * ELEMENTS_AT_ONCE, 0, -1))
 
     assert sum(1 for _ in steps) >= 2 * 10
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="loading a snapshot pauses a node for more than 50 ms if thousands of keys with the same"
+    " expiry time, or members with the same score, share a prefix of more than 20 KB; use shorter"
+    " names",
+    raises=AssertionError,
+)
+def test_no_step_compares_many_bytes():
+    compared_bytes = []  # by each comparison of the current step
+
+    class LongName(int):
+        """A stand-in for a name of 40 KB, of which only the end differs from other names."""
+
+        def __len__(self):
+            return 40_000
+
+        def __lt__(self, other):
+            compared_bytes.append(len(self))
+            return int(self) < int(other)
+
+    for _ in sort_in_steps(map(LongName, Random(1).sample(range(5_000), 5_000))):
+        assert sum(compared_bytes) < 10**9  # about 50 ms
+        compared_bytes.clear()
 
 
 def test_what_is_listed_for_the_last_time_is_let_go_of():
