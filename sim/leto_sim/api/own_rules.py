@@ -22,11 +22,6 @@ from hypothesis.stateful import Rule, RuleBasedStateMachine
 _OWN_ENTRIES: Final = 8  # about as many as an example enables of the built-in rules
 
 
-def own_rules(rules: Sequence[Rule], base: type) -> list[Rule]:
-    """Return the rules that the class `base` does not define."""
-    return [each for each in rules if each.function.__module__ != base.__module__]
-
-
 @lru_cache  # each example asks
 def makes_assumptions(cls: type) -> bool:
     """Return whether a method of the class names Hypothesis's `assume` or `reject`."""
