@@ -1,10 +1,12 @@
 """The share of a user's own rules among the steps of a `ClusterStateMachine`: about half.
 
-Hypothesis has no weights for rules, so this module uses two of its internals:
+Hypothesis has no weights for rules, so this module uses its internals:
 
 1. It draws each rule from a list. A rule that is in the list several times is drawn more often.
 2. Each example disables a random part of the rules (swarm testing). That suits faults, but a
    caller's mistake needs all of its rules. So the user's rules stay enabled.
+3. Most examples are mutations of an earlier one, with one part copied over another. They repeat
+   nearly the same faults at the same calls. So each example is drawn afresh.
 
 A false `assume` discards the whole example. With half of the steps, a rule that calls it would
 discard nearly all of them, so such a class keeps Hypothesis's own shares.
@@ -16,7 +18,8 @@ from inspect import isfunction, unwrap
 from typing import Any, Final
 
 import attrs
-from hypothesis import reject
+from hypothesis import currently_in_test_context, reject
+from hypothesis.control import current_build_context
 from hypothesis.stateful import Rule, RuleBasedStateMachine
 
 _OWN_ENTRIES: Final = 8  # about as many as an example enables of the built-in rules
@@ -67,3 +70,17 @@ def keep_enabled(state: RuleBasedStateMachine, rules: Sequence[Rule]) -> None:
     strategy.enabled_rules_strategy = strategy.enabled_rules_strategy.map(
         lambda drawn: _Flags(drawn, names)
     )
+
+
+def prevent_mutations() -> None:
+    """Keep Hypothesis from deriving further examples from the current one. It can still shrink."""
+    if not currently_in_test_context():
+        return
+    data: Any = current_build_context().data
+    freeze = data.freeze
+
+    def freeze_without_parts_to_copy() -> None:
+        freeze()
+        data.spans.mutator_groups = []
+
+    data.freeze = freeze_without_parts_to_copy
