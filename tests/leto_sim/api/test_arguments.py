@@ -101,9 +101,13 @@ def test_a_wrong_call_of_a_cluster_changes_nothing(call, text):
     assert (started_us, []) == (cluster.now_us, cluster.sent_commands)
 
 
-def test_a_float_is_a_duration_and_a_bytearray_is_a_command():
-    cluster = SimulatedCluster(Counter)
+@pytest.mark.parametrize("level", ["node", "server"])
+def test_a_float_is_a_duration_and_a_bytearray_is_a_command(level):
+    cluster = SimulatedCluster(Counter, level=level)
 
     cluster.run_for(1e6)
+    cluster.crash("id1")
+    cluster.start("id1")
+    cluster.settle(within_us=float("inf"))
 
     assert b"[1]" == cluster.propose(bytearray(cluster.calls.add(1)))
