@@ -100,8 +100,10 @@ def test_a_cluster_that_fills_its_disks_goes_on_when_its_clients_delete_somethin
         _set_for_ever(client, "key {}")
     assert wait_until(lambda: OK == first.execute("FLUSHALL"), timeout_s=60)
 
-    assert wait_until(lambda: OK == first.execute("SET", "a", "b"), timeout_s=60)
-    assert all(node.exit_code is None for node in others)
+    # If a snapshot has kept the leader's disk full for a second longer, another node now leads.
+    nodes = (first, *others)
+    assert wait_until(lambda: OK in [node.execute("SET", "a", "b") for node in nodes], timeout_s=60)
+    assert all(node.exit_code is None for node in nodes)
 
 
 @pytest.mark.thorough
