@@ -3,6 +3,9 @@
 import os
 import shutil
 import signal
+import socket
+import subprocess
+import sys
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -27,6 +30,21 @@ SCRIPTS = {
 }
 if has_jit():  # only LuaJIT runs such a function
     SCRIPTS["return (function(a, b, c, d, ...) return ... end)(1, 2, 3, 4, 5)"] = 5
+
+PROGRAM = """
+import asyncio, sys
+from leto_adapters.replicated import Machine, replicate
+
+class Visits(Machine, effects=True):
+    total: int = 0
+
+async def main():
+    async with replicate(Visits(), name="a", directory="a", address=sys.argv[1]):
+        print("started", flush=True)
+        await asyncio.Event().wait()
+
+asyncio.run(main())
+"""
 
 
 @pytest.fixture
@@ -69,3 +87,36 @@ def test_a_running_node_needs_no_file_of_its_installation(installation, new_node
     assert wait_until(lambda: "certificates reloaded" in node.log.read_text(), timeout_s=60)
     node.process.terminate()
     assert 0 == node.process.wait(60), node.log.read_text()
+
+
+@pytest.mark.parametrize(
+    "is_replaced",
+    [
+        False,
+        pytest.param(
+            True,
+            marks=pytest.mark.xfail(
+                reason="the node of a replicated object loads Redis's commands only when a client"
+                " sends one, and so from a release that was installed meanwhile; restart the program"
+                " right after the installation",
+                raises=AssertionError,
+            ),
+        ),
+    ],
+)
+def test_the_node_of_an_object_rejects_a_command_for_keys(installation, tmp_path, is_replaced):
+    (port,) = free_ports(1)
+    command = [sys.executable, "-c", PROGRAM, f"127.0.0.1:{port}"]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE) as program:
+        try:
+            assert b"started\n" == program.stdout.readline()
+            if is_replaced:
+                shutil.rmtree(installation)
+
+            with socket.create_connection(("127.0.0.1", port), timeout=60) as client:
+                client.sendall(b"GET a\r\n")
+                reply = client.recv(1_000)
+        finally:
+            program.kill()
+
+    assert reply.startswith(b"-ERR")
