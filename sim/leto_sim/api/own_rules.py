@@ -7,22 +7,26 @@ Hypothesis has no weights for rules, so this module uses its internals:
    caller's mistake needs all of its rules. So the user's rules stay enabled.
 3. Most examples are mutations of an earlier one, with one part copied over another. They repeat
    nearly the same faults at the same calls. So each example is drawn afresh.
+4. If it finds no arguments for a rule, as with a `filter`, it discards the whole example. With half
+   of the steps, such a rule would discard nearly all of them. So only that step is drawn again.
 
-A false `assume` discards the whole example. With half of the steps, a rule that calls it would
-discard nearly all of them, so such a class keeps Hypothesis's own shares.
+A false `assume` in a rule discards the example too, and the rule may already have had effects. So a
+class that calls it keeps Hypothesis's own shares.
 """
 
 from collections.abc import Collection, Sequence
 from functools import lru_cache
 from inspect import isfunction, unwrap
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import attrs
 from hypothesis import currently_in_test_context, reject
 from hypothesis.control import current_build_context
+from hypothesis.errors import UnsatisfiedAssumption
 from hypothesis.stateful import Rule, RuleBasedStateMachine
 
 _OWN_ENTRIES: Final = 8  # about as many as an example enables of the built-in rules
+_REDRAWS_MAX: Final = 20
 
 
 @lru_cache  # each example asks
@@ -70,6 +74,29 @@ def keep_enabled(state: RuleBasedStateMachine, rules: Sequence[Rule]) -> None:
     strategy.enabled_rules_strategy = strategy.enabled_rules_strategy.map(
         lambda drawn: _Flags(drawn, names)
     )
+
+
+def redraw_rejected_steps(state: RuleBasedStateMachine) -> None:
+    """Let Hypothesis draw another step for `state` if it finds no arguments for a rule."""
+    strategy: Any = vars(state)["_rules_strategy"]
+    draw_step = strategy.do_draw
+
+    def reject_step(*_arguments: object, **_keywords: object) -> NoReturn:
+        raise UnsatisfiedAssumption
+
+    def draw_until_accepted(data: Any) -> object:  # noqa: ANN401 - Hypothesis's private type
+        for _ in range(_REDRAWS_MAX):
+            bundles = {name: list(values) for name, values in state.bundles.items()}
+            data.mark_invalid = reject_step
+            try:
+                return draw_step(data)
+            except UnsatisfiedAssumption:
+                state.bundles = bundles  # an earlier argument may have consumed a value
+            finally:
+                del data.mark_invalid
+        return draw_step(data)
+
+    strategy.do_draw = draw_until_accepted
 
 
 def prevent_mutations() -> None:
