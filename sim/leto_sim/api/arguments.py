@@ -1,11 +1,8 @@
 """Checks of the arguments that the public tools share, so that a wrong one is named at once."""
 
-import sys
 from collections.abc import Iterable
 from numbers import Number
-from typing import cast
 
-from leto.raft.types import Micros
 from leto.replicated import Machine
 from leto_sim.runs.invariants import ScheduledFault
 from leto_sim.workloads.classes import AnyFactory
@@ -60,10 +57,3 @@ def as_faults(given: Iterable[ScheduledFault]) -> tuple[ScheduledFault, ...]:
                 f"faults must be a list of ScheduledFault(fault=..., for_us=...); got {each!r}"
             )
     return faults
-
-
-def as_duration(name: str, duration_us: object) -> Micros:
-    """Round the argument `name`, because servers need whole times, or raise `TypeError`."""
-    if not isinstance(duration_us, Number):
-        raise TypeError(f"{name} must be a number of microseconds, not {duration_us!r}")
-    return round(min(cast("float", duration_us), sys.maxsize))  # a timeout may be infinite

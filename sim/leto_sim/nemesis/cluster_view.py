@@ -18,6 +18,7 @@ from leto_sim.faults import JumpClock
 from leto_sim.nemesis.interpreter import Link
 from leto_sim.nemesis.operator import OperatedCluster, OperatedMachine, Operator
 from leto_sim.workloads.classes import unwrap_machine
+from leto_sim.world.time import as_duration
 
 MachineT = TypeVar("MachineT")
 
@@ -255,7 +256,7 @@ class ClusterView:
     def slow_down(self, name: str, event_us: Micros) -> None:
         """Make a node take `event_us` microseconds for each event; 0 restores its normal speed."""
         if process := self._nemesis.process(name):
-            process.slow_down(event_us)
+            process.slow_down(as_duration("event_us", event_us))
 
     def set_clock_rate(self, name: str, rate: int) -> None:
         """Set the speed of a node's monotonic clock; a `rate` of 1,000,000 is true time."""
@@ -290,7 +291,7 @@ class ClusterView:
 
     def stall_disk(self, name: str, for_us: Micros) -> None:
         """Delay all syncs of a node's disk for the next `for_us` microseconds."""
-        self._nemesis.stall_disk(name, for_us)
+        self._nemesis.stall_disk(name, as_duration("for_us", for_us))
 
     def fill_disk(
         self,
@@ -373,7 +374,7 @@ class ClusterView:
     def clog(self, source: str, target: str, for_us: Micros) -> None:
         """Hold back traffic from `source` to `target` for `for_us`, then deliver all of it."""
         (link,) = self._nemesis.endpoints_of([(source, target)])
-        self._nemesis.cluster.network.clog(link, self.now_us + for_us)
+        self._nemesis.cluster.network.clog(link, self.now_us + as_duration("for_us", for_us))
 
     def slow_links(self, links: Iterable[Link], factor: int) -> Callable[[], None]:
         """Multiply the latency of directed links.

@@ -3,15 +3,17 @@
 All times are integers, so that runs are identical on every platform.
 """
 
+import sys
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from heapq import heappop, heappush
 from itertools import count
+from numbers import Number
 from random import Random
 from traceback import walk_tb
 from types import FrameType
-from typing import Final, Generic, TypeVar, TypeVarTuple
+from typing import Final, Generic, TypeVar, TypeVarTuple, cast
 
 import attrs
 
@@ -27,6 +29,14 @@ SECOND: Final = 1_000 * MS
 FIRST_UNIX_MS: Final = 1_700_000_000_000  # what wall clocks show at the start of a run
 TRUE_RATE = 1_000_000  # the rate of a clock without drift, in millionths
 NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later reading
+
+
+def as_duration(name: str, duration_us: object) -> Micros:
+    """Round the argument `name`, because servers need whole times, or raise `TypeError`."""
+    if not isinstance(duration_us, Number):
+        raise TypeError(f"{name} must be a number of microseconds, not {duration_us!r}")
+    return round(min(cast("float", duration_us), sys.maxsize))  # a timeout may be infinite
+
 
 TIME_ADVANCES: Final = "no event handler hangs"
 _STACK_FRAMES_MAX: Final = 5

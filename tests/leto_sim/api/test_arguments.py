@@ -105,6 +105,8 @@ def test_a_wrong_call_of_a_cluster_changes_nothing(call, text):
 def test_a_float_is_a_duration_and_a_bytearray_is_a_command(level):
     cluster = SimulatedCluster(Counter, level=level)
 
+    cluster.slow_down("id2", 1e3)
+    cluster.stall_disk("id3", 1e6)
     cluster.run_for(1e6)
     cluster.crash("id1")
     cluster.start("id1")
