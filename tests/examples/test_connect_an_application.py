@@ -17,6 +17,11 @@ from tests.support.real_nodes import free_ports, new_node
 __all__ = ["new_node"]
 GUIDE = (DOCS / "how-to/connect-an-application.md").read_text()
 REFERENCE = (DOCS / "reference/clients.md").read_text()
+# A new node votes after a few heartbeats, which pass while a reader types.
+WAIT_FOR_THREE_VOTERS = (
+    "until leto status --config settings.toml -a 127.0.0.1:7001 | grep -c ' follower ' | grep -qx 2"
+    "; do sleep 0.1; done"
+)
 
 
 def blocks(page, language):
@@ -41,6 +46,7 @@ def test_the_steps_print_what_the_guide_shows_and_each_client_connects(tmp_path)
     lines = "".join(blocks(GUIDE, "console")).splitlines()
     typed = [line[2:] for line in lines if line.startswith("$ ")]
     shown = [line for line in lines if not line.startswith("$ ")]
+    typed.insert(typed.index("kill -9 %2 %3"), WAIT_FOR_THREE_VOTERS)
 
     output = run_in_shell("\n".join([*typed, "python clients.py"]), tmp_path, timeout_s=300)
 
