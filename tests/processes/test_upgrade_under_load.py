@@ -1,4 +1,4 @@
-"""Three hosts of an object or a database move to this release and back, while they keep writing."""
+"""The nodes of an object or a database move to this release and back, while they keep writing."""
 
 import json
 import os
@@ -17,12 +17,15 @@ __all__ = ["earlier"]
 
 pytestmark = pytest.mark.thorough
 
+HOSTS = ("a", "b", "c")
 ARGUMENTS = """
 import contextlib, itertools, json, os, sys, threading
 from leto.raft import Config
 name, address, peers = sys.argv[1:]
 where = {"name": name, "directory": name, "address": address, "secret": "s3cret"}
 where["config"] = Config(snapshot_after_entries=100, trailing_entries=10)
+if name == "job":
+    where["role"] = "job"
 """
 OBJECT = """
 from leto_adapters.replicated import Machine, command, replicate_blocking
@@ -71,7 +74,7 @@ class Host:
     def __init__(self, program, folder, name, addresses):
         self.address, self.directory = addresses[name], folder / name
         self._command = [sys.executable, "-c", ARGUMENTS + program + LOAD, name, self.address]
-        self._command.append(",".join(addresses.values()))
+        self._command.append(",".join(addresses[host] for host in HOSTS))
         self._acknowledged = folder / f"{name}.acknowledged"
         self._acknowledged.touch()
 
@@ -114,12 +117,19 @@ class Host:
 
 
 @pytest.mark.parametrize(
-    "program",
-    [OBJECT, OBJECT.replace("(Machine)", "(Machine, effects=True)"), DATABASE],
-    ids=["object", "object with effects", "database"],
+    "program, names",
+    [
+        (OBJECT, HOSTS),
+        (OBJECT.replace("(Machine)", "(Machine, effects=True)"), HOSTS),
+        (DATABASE, ("job", *HOSTS)),  # the job changes first, so it meets only the other release
+    ],
+    ids=["object", "object with effects", "database with a job"],
 )
-def test_no_write_fails_and_each_is_stored_once(program, earlier, tmp_path, monkeypatch, request):
-    addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abc", free_ports(3), strict=True)}
+def test_no_write_fails_and_each_is_stored_once(
+    program, names, earlier, tmp_path, monkeypatch, request
+):
+    ports = free_ports(len(names))
+    addresses = {name: f"127.0.0.1:{port}" for name, port in zip(names, ports, strict=True)}
     hosts = [Host(program, tmp_path, name, addresses) for name in addresses]
 
     def upgraded_hosts():
@@ -151,5 +161,5 @@ def test_no_write_fails_and_each_is_stored_once(program, earlier, tmp_path, monk
     for host in hosts:
         host.stop_writing()
     first, *others = (host.read() for host in hosts)
-    assert [first, first] == others
+    assert [first] * len(others) == others
     assert sorted(value for host in hosts for value in host.acknowledged()) == sorted(first)
