@@ -30,18 +30,17 @@ FIRST_UNIX_MS: Final = 1_700_000_000_000  # what wall clocks show at the start o
 TRUE_RATE = 1_000_000  # the rate of a clock without drift, in millionths
 NEVER: Micros = 1 << 62  # the time at which a stopped clock reaches a later reading
 
+TIME_ADVANCES: Final = "no event handler hangs"
+_STACK_FRAMES_MAX: Final = 5
+
+_CLOCK_OFFSET_MAX_US = 10**12
+
 
 def as_duration(name: str, duration_us: object) -> Micros:
     """Round the argument `name`, because servers need whole times, or raise `TypeError`."""
     if not isinstance(duration_us, Number):
         raise TypeError(f"{name} must be a number of microseconds, not {duration_us!r}")
     return round(min(cast("float", duration_us), sys.maxsize))  # a timeout may be infinite
-
-
-TIME_ADVANCES: Final = "no event handler hangs"
-_STACK_FRAMES_MAX: Final = 5
-
-_CLOCK_OFFSET_MAX_US = 10**12
 
 
 class Scheduler:
