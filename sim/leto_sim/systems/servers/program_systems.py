@@ -175,7 +175,7 @@ class MachineSystem(ServerSystem):
         process, incarnation = self.nemesis.machine(name).process_and_incarnation
         request_id = client_pool.begin_request(process)
         data = self.under_test.workload.encode(Propose(command), request_id)
-        reply_checker.on_request(data)
+        process.exit_callbacks.append(reply_checker.on_program_request(data))
 
         def on_done(result: bytes | NotDone) -> None:
             """Record the proposal's outcome, and pass its result or an exception to `on_result`."""

@@ -8,6 +8,7 @@ server's own code.
 
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
+from functools import partial
 from typing import Final
 
 import attrs
@@ -98,6 +99,19 @@ class ReplyChecker:
         assert token not in self._outcomes, f"the token {token!r} must identify only one write"
         self._outcomes[token], self._sent_at[token] = RequestOutcome.OPEN, self.clocks()
 
+    def on_program_request(self, token: bytes) -> Callable[[], None]:
+        """Record a program's write. It has no timeout, so it is not late while the program waits.
+
+        Call the returned function if the program's process ends.
+        """
+        self.on_request(token)
+        del self._sent_at[token]
+        return partial(self._start_deadline, token)
+
+    def _start_deadline(self, token: bytes) -> None:
+        if token not in self._sent_at:
+            self._sent_at[token] = self.clocks()
+
     def register_script(self, text: bytes, arguments: Request) -> tuple[bytes, Request]:
         """Return a new token and an EVAL request that has it as its first argument.
 
@@ -118,6 +132,7 @@ class ReplyChecker:
     def on_outcome(self, token: bytes, outcome: RequestOutcome) -> None:
         """Record the outcome that a client saw, and check that a rejected write was not applied."""
         self._outcomes[token] = outcome
+        self._start_deadline(token)
         is_applied = token in self._applied or token in self._discarded
         if outcome is RequestOutcome.ACKNOWLEDGED and not is_applied:
             self._awaiting_apply[token] = None
@@ -164,7 +179,7 @@ class ReplyChecker:
             message = f"{token!r} is applied twice: at index {index}, and before that at {self._applied[token]}"
             raise PropertyViolated(ONLY_REQUESTED_APPLIED, message)
         sent_and_written_times = zip(
-            self._sent_at[token], self._written_at.get(entry_id, ()), strict=False
+            self._sent_at.get(token, ()), self._written_at.get(entry_id, ()), strict=False
         )
         delay_us = min([written - sent for sent, written in sent_and_written_times], default=0)
         if delay_us > WRITE_DEADLINE_US:

@@ -102,7 +102,7 @@ class ProgramClient(Client[ServerMachine, str]):
                 continue
             command = self._encode(request, request_id)
             self._pool.has_proposed = True
-            reply_checker.on_request(command)
+            process.exit_callbacks.append(reply_checker.on_program_request(command))
             program.propose(
                 command, partial(self._on_proposal_result, command, on_result, incarnation)
             )
