@@ -76,7 +76,8 @@ class ReplyChecker:
         # late only if every clock shows that its deadline has passed.
         self.clocks: Callable[[], Sequence[Micros]] = tuple
         self.scripts: dict[bytes, Request] = {}  # EVAL requests to verify, by their token
-        self._sent_at: dict[bytes, Sequence[Micros]] = {}  # clock readings at sending, by token
+        # For each token, the clock readings at sending, or when a program has stopped waiting.
+        self._sent_at: dict[bytes, Sequence[Micros]] = {}
         self._written_at: dict[EntryId, Sequence[Micros]] = {}  # clock readings at the first write
         self._outcomes: dict[bytes, RequestOutcome] = {}
         self._applied: dict[bytes, Index] = {}  # each token's log index, in log order
