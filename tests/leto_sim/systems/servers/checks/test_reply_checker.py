@@ -71,6 +71,25 @@ def test_a_write_is_late_by_the_slowest_clock(seconds, is_late):
         promises.on_applied([entry(1, b"<a.1>")])
 
 
+@pytest.mark.parametrize("process_ends", [False, True])
+@pytest.mark.parametrize("seconds,is_late", [(14, False), (16, True)])
+def test_a_write_of_a_program_is_late_after_the_program_gave_up(process_ends, seconds, is_late):
+    promises, clocks = ReplyChecker(), [0]
+    promises.clocks = lambda: list(clocks)
+    end_process = promises.on_program_request(b"<a.1>")
+    clocks[0] += 30_000_000
+    if process_ends:
+        end_process()
+    else:
+        promises.on_outcome(b"<a.1>", RequestOutcome.UNKNOWN)
+    clocks[0] += seconds * 1_000_000
+    end_process()  # a deadline that has started does not start again
+    promises.on_written([entry(1, b"<a.1>")])
+
+    with pytest.raises(PropertyViolated, match="16 s") if is_late else nullcontext():
+        promises.on_applied([entry(1, b"<a.1>")])
+
+
 @pytest.mark.parametrize("data", [b"<b.1>", b"<a.1> <a.1>"])
 def test_only_what_was_asked_for_is_applied_and_once(promises, data):
     with pytest.raises(
