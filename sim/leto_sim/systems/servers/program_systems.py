@@ -241,15 +241,25 @@ class _ObjectCallers(ClientGroup):
         self._callers.is_over = True
 
     def await_answers(self) -> None:
-        """Run while calls return. A node that has been cut off may have hundreds of them queued."""
+        """Run while calls return, or while the node that is furthest behind catches up.
+
+        A call has no timeout, and a node that has been cut off may have hundreds of them queued.
+        """
         callers = self._callers
 
-        def has_progressed(count_before: int) -> bool:
-            return callers.is_idle or callers.result_count > count_before
+        def has_progressed(count_before: int, lag_before: int) -> bool:
+            return (
+                callers.is_idle or callers.result_count > count_before or self._lag() < lag_before
+            )
 
         while not callers.is_idle:
-            is_done = partial(has_progressed, callers.result_count)
+            is_done = partial(has_progressed, callers.result_count, self._lag())
             self._system.run_until(is_done, "clients are not answered")
+
+    def _lag(self) -> int:
+        """Return the number of entries that one running node has applied, and another has not."""
+        indexes = [node.last_applied for node in self._system.view.running]
+        return max(indexes) - min(indexes) if indexes else 0
 
     def check(self) -> None:
         """Check each running node's object against the outcomes of all calls."""
