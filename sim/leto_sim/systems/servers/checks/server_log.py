@@ -20,7 +20,7 @@ from leto.steps import run_steps, run_to_end
 from leto.wal.frames import END_MARKER
 from leto.wal.records import NOWHERE, decode_record
 from leto_sim.checkers.state_machine import format_bytes
-from leto_sim.systems.servers.disk import SimulatedDirectory
+from leto_sim.systems.servers.disk import SimulatedDirectory, SimulatedFile
 from leto_sim.world.durable_log import DurableState
 from leto_sim.world.result import PropertyViolated
 
@@ -47,6 +47,7 @@ class DurableLog:
         self._last_started_incarnation = 0  # the last incarnation whose Raft node started
         self._name = name
         self.reader = wal.SegmentReader(0)
+        self._file: SimulatedFile | None = None  # that of the reader's segment
         self._segments: list[int] = []  # the durable segments, as of `_segments_version`
         self._segments_version = 0
 
@@ -70,7 +71,7 @@ class DurableLog:
             frames = reader.feed(data)
             if frames and isinstance(frames[0].record, wal.SegmentHead):
                 self._switch_segment(segment, frames[0].record, on_write)
-                self.reader = reader
+                self.reader, self._file = reader, self._durable_file(segment)
                 for frame in frames:
                     self._apply_record(frame.record, on_write)
 
@@ -119,6 +120,9 @@ class DurableLog:
         end = self.reader.end
         data = self._read_synced_bytes(end.segment, end.offset)
         if until is not None:
+            if self._file is not None and self._durable_file(end.segment) is None:
+                # On a full disk, one job begins the next segment and deletes this one.
+                data = self._file.synced_content(end.offset)
             data = data[: max(0, until - end.offset)]
         self.reader.resume()
         for frame in self.reader.feed(data):
@@ -126,8 +130,11 @@ class DurableLog:
 
     def _read_synced_bytes(self, segment: int, offset: int) -> bytes:
         """Return a segment's synced bytes from `offset` on; empty if its file is not durable."""
-        file = self.directory.durable_files.get(wal.segment_name(segment))
+        file = self._durable_file(segment)
         return b"" if file is None else file.synced_content(offset)
+
+    def _durable_file(self, segment: int) -> SimulatedFile | None:
+        return self.directory.durable_files.get(wal.segment_name(segment))
 
     def _apply_record(self, record: wal.Record, on_write: Callable[[Write], None]) -> None:
         """Apply a record to the durable state if it is a write, including any snapshot in it."""
