@@ -164,3 +164,28 @@ def test_a_deletion_is_not_repeated_while_the_leader_has_no_room_at_all(world):
     leader.tell(DiskSpaceMeasured(0))
 
     assert client.execute("DEL a", within_ms=100).message.startswith("MISCONF the leader's disk")
+
+
+def test_a_rejection_that_is_lost_with_one_of_two_links_is_sent_on_the_other(world):
+    leader, follower = world.cluster(2, writes=WriteMode.FORWARD)
+    leader_id, follower_id = leader.raft.node_id, follower.raft.node_id
+    links, client = follower.consensus.links, world.client(follower)
+    first = links._sending_links[leader_id]
+    dialler, other = (leader, follower) if first.is_outbound else (follower, leader)
+    dialler.consensus.links.handshake_with(str(other.settings.peer_bind_address), lambda _: None)
+    world.run(100)
+    links._sending_links[leader_id] = first  # after simultaneous dials, the choices may differ
+    leaders_end = leader.ends[leader.consensus.links.connection_to(follower_id)]
+    followers_end, leaders_end.other = leaders_end.other, None
+    leader.tell(DiskSpaceMeasured(0))
+    client.send("SET a b")
+    world.run(5)
+    assert (1, []) == (len(batches_of(follower)), client.received())
+
+    followers_end.close("reset")
+    world.run(5)
+    leaders_end.close("reset")
+    world.run(5)
+
+    (reply,) = client.received()
+    assert reply.message.startswith("MISCONF")
