@@ -31,6 +31,7 @@ from leto_sim.checkers import Checkers
 from leto_sim.checkers.machine_state import MachineState
 from leto_sim.reports.trace import Journal
 from leto_sim.reports.view.recording import Recording
+from leto_sim.world.exemptions import Exemption
 from leto_sim.world.randomness import stream
 from leto_sim.world.scenario import AnyScenario
 from leto_sim.world.time import Scheduler
@@ -265,6 +266,9 @@ class Operator(ABC, Generic[MachineT]):
         if self._longest_logs_first and self._rounds_left > 0 and committed_survives:
             return
         self._victims = ()
+        if _depend_on_priority_0(survivors):
+            self._world.journal.count_exemption(Exemption.PRIORITY_0_WITHHELD)
+            return
         self.has_lost_quorum = True
         self._destroy_nodes([machine for machine in machines if machine not in survivors])
 
@@ -379,6 +383,22 @@ def _lack_quorum(survivors: Collection[MachineState]) -> bool:
         configuration for machine in survivors for configuration in machine.configurations()
     )
     return not any(configuration.has_quorum(ids.__contains__) for configuration in configurations)
+
+
+def _depend_on_priority_0(survivors: Collection[MachineState]) -> bool:
+    """Return whether each quorum of the recovered cluster would have a voter with priority 0.
+
+    A single voter does not count, because the recovery raises its priority.
+    """
+    voters = [machine for machine in survivors if _is_in_configuration(machine, voters_only=True)]
+    non_leading_ids = {
+        machine.node_id
+        for machine in voters
+        for configuration in machine.configurations()
+        for member in configuration.members
+        if member.node_id == machine.node_id and member.priority == 0
+    }
+    return 1 < len(voters) <= 2 * len(non_leading_ids)
 
 
 def _is_in_configuration(machine: MachineState, *, voters_only: bool = False) -> bool:

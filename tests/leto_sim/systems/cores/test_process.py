@@ -3,6 +3,7 @@
 import pytest
 
 from leto.raft.messages import ReadIndex
+from leto_sim import simulate
 from leto_sim.systems.cores.cluster import CoreCluster
 from leto_sim.systems.cores.process import BACKLOG_MAX, CORE_ASSERTIONS_HOLD
 from leto_sim.world.result import PropertyViolated
@@ -50,3 +51,11 @@ def test_what_does_not_fit_into_the_backlog_is_lost():
     process.resume()
 
     assert BACKLOG_MAX == cluster.journal.events - events
+
+
+@pytest.mark.plain
+@pytest.mark.filterwarnings("error")
+def test_a_slow_first_apply_does_not_warn_of_a_mistake_in_the_driver(monkeypatch):
+    monkeypatch.setattr("leto.raft.node._APPLIED_WARNING_DELAY_US", 0)
+
+    assert simulate(seed=24, events=600).violation is None
