@@ -646,6 +646,10 @@ class ConnectionWalk(Walk):
             # The leader learns from the reply to a heartbeat that a follower has caught up.
             self._wait(2 * self.system.scenario.config.heartbeat_interval_us)
             self._administer(machine, b"RAFT TRANSFER " + machine.name.encode(), ANY_SUCCESS)
+            # The reply may come before the election ends, and the model must know the leader.
+            self.system.run_until(
+                lambda: any(each.is_leader for each in self._cluster.machines), "no node leads"
+            )
 
     @action(share=0.3, weight=0.5)
     def restart(self, rng: Random) -> None:
