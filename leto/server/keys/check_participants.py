@@ -1,7 +1,7 @@
 """The leader's record of the nodes that take part in a consistency check.
 
 A node sends its digests once, when it has applied the check's log entry. They never arrive if it
-restarts, if its link breaks while they are under way, or if it skips the entry by installing a
+restarts, if a link breaks while they are under way, or if it skips the entry by installing a
 snapshot. So the leader stops waiting for a node as soon as one of these may have happened, and
 starts another check when that node is back. Digests that arrive nevertheless still count.
 """
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
 
 @attrs.frozen
 class _Participant:
-    """A follower's link and process when the check began, and whether it must copy the data."""
+    """A follower's links and process when the check began, and whether it must copy the data."""
 
-    connection: ConnectionId | None
+    connections: list[ConnectionId]
     process_id: int
     is_under_repair: bool
 
@@ -49,9 +49,11 @@ class CheckParticipants:
             if hello is None or self._is_receiving_snapshot(node_id):
                 self._absent.append(node_id)
             else:
-                connection = self._links.connection_to(node_id)
-                is_under_repair = node_id in repair_ids
-                self._awaited[node_id] = _Participant(connection, hello.process_id, is_under_repair)
+                self._awaited[node_id] = _Participant(
+                    self._links.connections_with(node_id),
+                    hello.process_id,
+                    is_under_repair=node_id in repair_ids,
+                )
 
     def clear(self) -> None:
         """Forget the last check."""
@@ -97,7 +99,7 @@ class CheckParticipants:
             # Its copying survives a broken link, but the next check would release the source.
             hello = self._links.hello_of(node_id)
             return hello is not None and hello.process_id != participant.process_id
-        return self._links.connection_to(node_id) != participant.connection
+        return self._links.connections_with(node_id) != participant.connections
 
     def _is_receiving_snapshot(self, node_id: NodeId) -> bool:
         follower = self._raft_driver.status.followers_by_id.get(node_id)

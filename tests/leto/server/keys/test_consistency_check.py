@@ -222,6 +222,30 @@ def test_a_check_does_not_wait_for_a_node_that_crashes(world, cluster):
     assert [Simple("Equal: 2 of 3 nodes")] == operator.received()
 
 
+def test_a_check_does_not_wait_for_digests_that_are_lost_with_one_of_two_links(world, cluster):
+    leader, follower, _ = cluster
+    leader_id, links = leader.raft.node_id, follower.consensus.links
+    first = links._sending_links[leader_id]
+    dialler, other = (leader, follower) if first.is_outbound else (follower, leader)
+    dialler.consensus.links.handshake_with(str(other.settings.peer_bind_address), lambda _: None)
+    world.run(100)
+    links._sending_links[leader_id] = first  # after simultaneous dials, the choices may differ
+    followers_end = follower.ends[first.connection]
+    leaders_end, followers_end.other = followers_end.other, None
+    operator = world.client(leader)
+    operator.send("RAFT COMPARE")
+    world.step_until(lambda: has_frozen_state(follower))
+    world.run(50)
+    assert [] == operator.received()
+
+    followers_end.close("reset")
+    leaders_end.close("reset")
+    world.run(3_000)
+
+    assert [Simple("Equal: 2 of 3 nodes")] == operator.received()
+    assert Simple("Equal: 3 of 3 nodes") == operator.execute("RAFT COMPARE")
+
+
 def test_a_node_that_has_missed_a_check_is_compared_when_it_is_back(world, cluster):
     leader, _, odd = cluster
     content_of(odd).keyspace(0).put(b"a", b"changed")
