@@ -2,11 +2,12 @@
 
 from types import SimpleNamespace
 
+import attrs
 import pytest
 
 from leto.kv import KeyValueMachine
 from leto.resp import OK, ErrorReply, encode_request
-from leto.server.admin.backups import IDLE_TIMEOUT_US
+from leto.server.admin.backups import IDLE_TIMEOUT_US, describe_backup
 from leto.server.log.latency_histogram import LatencyHistogram
 from leto.server.world import ClockTicked
 from leto_adapters.http.metrics import render_metrics
@@ -42,6 +43,26 @@ def test_a_follower_gives_what_was_acknowledged_before_and_nothing_later(world):
     assert follower.raft.last_applied - 1 == dict(zip(told[::2], told[1::2], strict=True))[b"index"]
     assert len(pieces) > 1
     assert {b"key%d" % number: b"x" * 100_000 for number in range(3)} == keys_in(pieces)
+
+
+def test_a_backup_in_the_turn_that_ends_a_restore_has_the_index_of_that_snapshot(world):
+    raft = attrs.evolve(world.quick, trailing_entries=0, trailing_bytes=0)
+    leader, behind, _ = world.cluster(raft=raft)
+    behind.loses_all = True
+    for command in ("SET a b", "SNAPSHOT") * 3:
+        world.client(leader).execute(command)
+    status, storage = behind.node.status, behind.consensus.storage
+    described, on_restored = [], storage._on_restored
+
+    def describe_too(last_included):
+        on_restored(last_included)
+        described.append(describe_backup(status, status.member, 0))
+
+    storage._on_restored = describe_too
+    behind.loses_all = False
+    world.run_until(lambda: described)
+
+    assert (leader.raft.last_applied, 1) == (described[0]["index"], described[0]["term"])
 
 
 def test_without_a_leader_it_takes_what_it_has_if_that_is_said(world):
