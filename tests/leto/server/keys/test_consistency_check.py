@@ -69,6 +69,20 @@ def test_an_outvoted_node_serves_nothing_wrong_after_the_leaders_death(world, cl
     assert [b"2", b"2"] == [replies[-1], world.client(other).execute("GET a")]
 
 
+def test_a_preferred_leader_is_repaired_although_it_gets_the_leadership_back_at_once(world):
+    odd, other, _ = world.cluster(raft=attrs.evolve(world.quick, hand_back_after_us=1))
+    client = world.client(odd)
+    client.execute("SET a right")
+    assert OK == client.execute(f"RAFT PRIORITY {odd.name} 9")
+    content_of(odd).keyspace(0).put(b"a", b"wrong")
+
+    client.execute("RAFT COMPARE")
+    world.run(5_000)
+
+    assert RoleName.LEADER is odd.role
+    assert [b"right"] * 2 == [world.client(each).execute("GET a") for each in (odd, other)]
+
+
 def test_nodes_release_their_frozen_states_if_they_are_equal(world, cluster):
     world.client(cluster[0]).execute("RAFT COMPARE")
     world.run(10)
