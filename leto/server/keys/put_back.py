@@ -5,8 +5,7 @@ The elements return to the end from which they were taken, and the key keeps its
 that BLMOVE has moved stays at its destination.
 
 Clients do not acknowledge replies. So an element is still lost if its reply is on the way when the
-client leaves, if this node gets the pop only as part of a snapshot, or if it ends before the
-put-back is in the log.
+client leaves, or if this node ends or restores a snapshot before the put-back is in the log.
 """
 
 from collections.abc import Mapping

@@ -265,7 +265,9 @@ class JobQueue:
         if node.ended_at is not None:
             return Exemption.POP_NODE_ENDED
         if logs.log_of(node) is removal.log:
-            return Exemption.POP_SKIPPED_BY_SNAPSHOT if node.has_skipped(removal.index) else None
+            # A snapshot also hides whether a put-back was applied, so that cannot be repeated.
+            has_skipped = node.has_skipped_since(removal.index)
+            return Exemption.POP_SKIPPED_BY_SNAPSHOT if has_skipped else None
         has_failed = any(
             _may_have_failed_proxy(other, pop, removal)
             for other in cluster.incarnations
@@ -277,7 +279,7 @@ class JobQueue:
 def _may_have_failed_proxy(node: ServerIncarnation, pop: _Pop, removal: _Removal) -> bool:
     """Return whether a node that may have served a proxied pop was hit by a fault since then."""
     failed_at = max(node.ended_at or 0, node.connection_checker.proxy_broke_at)
-    return failed_at >= pop.created_at or node.has_skipped(removal.index)
+    return failed_at >= pop.created_at or node.has_skipped_since(removal.index)
 
 
 def _jobs_in(reply: Reply) -> Sequence[bytes]:
