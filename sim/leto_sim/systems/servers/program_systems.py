@@ -67,7 +67,7 @@ class _Programs(WorkloadClients):
 
 
 class _LaggingNodes:
-    """The nodes that cannot vote on results in time: they apply entries late, or skip them."""
+    """The nodes that cannot vote on results in time: they are down, late, or skip entries."""
 
     def __init__(self, system: ServerSystem) -> None:
         self._system = system
@@ -83,7 +83,7 @@ class _LaggingNodes:
             _, due_index = self._commits.popleft()
         for node in system.view.nodes:
             was_restored = system.journal.restored_at_event.get(node.name, 0) > self._first_event
-            if was_restored or (node.is_running and node.last_applied < due_index):
+            if was_restored or not node.is_running or node.last_applied < due_index:
                 self._names.add(node.name)
         return self._names
 
