@@ -84,6 +84,7 @@ def test_each_running_node_is_checked(level):
     assert {cluster.node("id1").machine, cluster.node("id2").machine} == checked
 
 
+@pytest.mark.extended
 def test_the_report_of_check_machine_has_the_commands_and_a_test_with_the_function():
     with pytest.raises(MachineBroken) as broken:
         check_machine(Stock, invariants=[divides], seeds=[], examples=8)
