@@ -17,6 +17,7 @@ from tests.support.releases import (
     RELEASE_0_8,
     RELEASE_0_9,
     RELEASE_0_10,
+    RELEASE_0_11,
     earlier,
 )
 
@@ -93,6 +94,7 @@ HOST_WITH_EFFECTS = HOST.replace("(Machine)", "(Machine, effects=True)")
                 RELEASE_0_8,
                 RELEASE_0_9,
                 RELEASE_0_10,
+                RELEASE_0_11,
             )
         ),
         pytest.param(RELEASE_0_6, HOST_WITH_EFFECTS, id="effects-0.6"),
@@ -100,6 +102,7 @@ HOST_WITH_EFFECTS = HOST.replace("(Machine)", "(Machine, effects=True)")
         pytest.param(RELEASE_0_8, HOST_WITH_EFFECTS, id="effects-0.8"),
         pytest.param(RELEASE_0_9, HOST_WITH_EFFECTS, id="effects-0.9"),
         pytest.param(RELEASE_0_10, HOST_WITH_EFFECTS, id="effects-0.10"),
+        pytest.param(RELEASE_0_11, HOST_WITH_EFFECTS, id="effects-0.11"),
     ],
 )
 def test_hosts_of_both_releases_serve_one_object(release, program, earlier, tmp_path, monkeypatch):
