@@ -1,12 +1,9 @@
-"""The API reference: one page for each module whose names Leto promises to keep.
+"""The API reference: one page for each module with stable names.
 
 The names are those that `tests.released.programs` lists as stable, so the reference cannot miss a
-promised name, and shows no internal one. An alias from an earlier release is listed with its
-replacement. Every other name needs a docstring, or an entry under `Attributes:` in the docstring of
-its class, unless it overrides a member of another library's class.
-
-The other definitions that these names' signatures and docstrings mention are listed as related
-names, and a private name in any entry fails the build.
+promised name, and shows no internal one. Every name needs a docstring, or an entry under
+`Attributes:` in the docstring of its class, unless it overrides a member of another library's
+class. A private name in any entry fails the build.
 """
 
 import json
@@ -22,14 +19,10 @@ import griffe
 from tests.released.programs import path_of, stable
 from tools.site.docstrings import ShowComputedNames
 from tools.site.pages import ROOT, Navigation
-from tools.site.references import Definition, mentioned_definitions, private_names, resolve
+from tools.site.references import Definition, private_names, resolve
 
 SOURCE_ROOTS: Final = (ROOT, ROOT / "sim", ROOT / "adapters")
 _PACKAGES: Final = ("leto", "leto_sim", "leto_adapters")
-_RELATED_NAMES_NOTE: Final = (
-    "The signatures and descriptions of the API mention these names. They are described for"
-    " reference: see [what Leto promises to keep](../reference/packages.md) before you import one."
-)
 
 
 def write_api_pages(target: Path) -> Navigation:
@@ -40,12 +33,11 @@ def write_api_pages(target: Path) -> Navigation:
         raise SystemExit(
             "These public names have no documentation:\n  " + "\n  ".join(undocumented)
         )
-    related = _related_definitions(modules, promised)
-    if private := sorted(set(_private_mentions(modules, promised, related))):
+    if private := sorted(set(_private_mentions(modules, promised))):
         raise SystemExit("The reference would show private names:\n  " + "\n  ".join(private))
     (target / "api").mkdir()
     for module, names in promised.items():
-        page = _render_module(modules[module], names, related[module])
+        page = _render_module(modules[module], names)
         (target / "api" / f"{module}.md").write_text(page)
     return [{module: f"api/{module}.md"} for module in promised]
 
@@ -76,8 +68,6 @@ def _undocumented_names(
     for module, names in promised.items():
         for name, members in names.items():
             definition = modules[module][name]
-            if _replacement_of(definition):
-                continue
             if not definition.docstring:
                 yield f"{module}.{name}"
             for member in sorted(members):
@@ -113,49 +103,12 @@ def _with_members(definition: griffe.Object, members: list[str]) -> Iterator[gri
             yield resolve(member)
 
 
-def _related_definitions(
-    modules: griffe.ModulesCollection, promised: dict[str, dict[str, list[str]]]
-) -> dict[str, list[griffe.Object]]:
-    """Return, for each page, the definitions that promised names mention but that have no entry.
-
-    Each goes on the page of the closest package that contains it, or else on the first page that
-    mentions it.
-    """
-    listed = {resolve(modules[page][name]).path for page in promised for name in promised[page]}
-    related: dict[str, list[griffe.Object]] = {page: [] for page in promised}
-    for page, names in promised.items():
-        for definition in _promised_definitions(modules[page], names):
-            for mentioned in mentioned_definitions(definition):
-                if mentioned.path not in listed:
-                    listed.add(mentioned.path)
-                    owners = [other for other in promised if mentioned.path.startswith(f"{other}.")]
-                    related[max(owners, key=len, default=page)].append(mentioned)
-    return related
-
-
-def _related_members(definition: griffe.Object) -> list[str]:
-    """Return the members to show for a related name: enum values, and documented properties."""
-    members = definition.members.values() if definition.is_class else ()
-    return [
-        member.name
-        for member in members
-        if member.is_attribute
-        and not member.name.startswith("_")
-        and (member.docstring or (_is_enum(definition) and not _replacement_of(member)))
-    ]
-
-
 def _private_mentions(
-    modules: griffe.ModulesCollection,
-    promised: dict[str, dict[str, list[str]]],
-    related: dict[str, list[griffe.Object]],
+    modules: griffe.ModulesCollection, promised: dict[str, dict[str, list[str]]]
 ) -> Iterator[str]:
     """Yield each private name that an entry would show, with the path of that entry."""
     for page, names in promised.items():
-        shown = list(_promised_definitions(modules[page], names))
-        for definition in related[page]:
-            shown += _with_members(definition, _related_members(definition))
-        for definition in shown:
+        for definition in _promised_definitions(modules[page], names):
             yield from (f"{definition.path}: {name}" for name in private_names(definition))
 
 
@@ -166,7 +119,7 @@ def _is_member_documented(owner: Definition, name: str) -> bool:
     entry = re.compile(rf"^ +{name}:", re.MULTILINE)
     for cls in (owner, *owner.mro()):
         member = cls.members.get(name)
-        if member is not None and (member.docstring or _replacement_of(member)):
+        if member is not None and member.docstring:
             return True
         if cls.docstring and entry.search(cls.docstring.value):
             return True
@@ -177,64 +130,22 @@ def _is_enum(definition: Definition) -> bool:
     return definition.is_class and any(str(base).endswith("Enum") for base in definition.bases)
 
 
-def _replacement_of(definition: Definition) -> str | None:
-    """Return the current name if `definition` is an alias such as `Dice = Rng`, or else None."""
-    if not definition.is_attribute or definition.docstring or definition.annotation:
-        return None
-    if _is_enum(definition.parent):
-        members = definition.parent.attributes.values()
-        first = next(member for member in members if member.value == definition.value)
-        return None if first.name == definition.name else first.name
-    is_set_in_init = definition.labels == {"instance-attribute"}
-    is_alias = isinstance(definition.value, griffe.ExprName) and not is_set_in_init
-    return definition.value.name if is_alias else None
-
-
-def _render_module(
-    module: griffe.Module, names: dict[str, list[str]], related: list[griffe.Object]
-) -> str:
+def _render_module(module: griffe.Module, names: dict[str, list[str]]) -> str:
     """Return the Markdown page of `module`, with a mkdocstrings directive for each name."""
     blocks = [
         "---\nsearch: {boost: 0.1}\n---",  # a search lists the manual's pages first
         f"# `{module.path}`",
         _directive(module.path, show_root_heading=False, members=[]),
     ]
-    aliases = []
     for name, members in names.items():
         definition = module[name]
-        if replacement := _replacement_of(definition):
-            aliases.append(f"| `{name}` | `{replacement}` |")
-            continue
-        shown = []
-        for member in definition.all_members.values() if members else ():
-            if member.name not in members:
-                continue
-            if replacement := _replacement_of(member):
-                aliases.append(f"| `{name}.{member.name}` | `{name}.{replacement}` |")
-            elif member.docstring or _is_enum(definition):
-                shown.append(member.name)
+        shown = [
+            member.name
+            for member in (definition.all_members.values() if members else ())
+            if member.name in members and (member.docstring or _is_enum(definition))
+        ]
         blocks.append(_directive(f"{module.path}.{name}", show_root_heading=True, members=shown))
-    blocks += _render_related(related)
-    if aliases:
-        blocks += ["## Aliases", "These names from earlier releases continue to work."]
-        blocks.append("\n".join(["| Alias | Current name |", "|---|---|", *aliases]))
     return "\n\n".join(blocks) + "\n"
-
-
-def _render_related(definitions: list[griffe.Object]) -> list[str]:
-    """Return the blocks of a page's section on related names, or none if there are no names."""
-    directives = [
-        _directive(
-            definition.path,
-            show_root_heading=True,
-            show_root_full_path=True,
-            show_if_no_docstring=True,
-            heading_level=3,
-            members=_related_members(definition),
-        )
-        for definition in sorted(definitions, key=lambda definition: definition.name)
-    ]
-    return ["## Related names", _RELATED_NAMES_NOTE, *directives] if directives else []
 
 
 def _directive(path: str, *, members: list[str], **options: int) -> str:
