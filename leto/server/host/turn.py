@@ -37,6 +37,10 @@ class Turn:
         """Add an action that is performed after all actions from `emit` in this turn."""
         self._last_actions.append(action)
 
+    def log_debug(self, event: str, **fields: str | int) -> None:
+        """Log a detail that the default level leaves out."""
+        self._log(LogLevel.DEBUG, event, fields)
+
     def log_info(self, event: str, **fields: str | int) -> None:
         """Log a message about normal operation."""
         self._log(LogLevel.INFO, event, fields)

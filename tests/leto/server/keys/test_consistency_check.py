@@ -213,6 +213,17 @@ def test_the_digests_of_large_data_may_take_longer_than_the_timeout(world, clust
     assert ErrorReply("ERR id3 differs: keys 0:large") == reply
 
 
+def test_the_log_names_keys_only_at_the_level_debug(world, cluster):
+    content_of(cluster[2]).keyspace(0).put(b"session-token", b"1")
+
+    world.client(cluster[0]).execute("RAFT COMPARE")
+    world.run(1_000)
+
+    logs = [log for machine in cluster for log in machine.logs]
+    assert "nodes have different data" in [log.event for log in logs]
+    assert {"debug"} == {log.level.value for log in logs if "session-token" in repr(log)}
+
+
 def test_a_check_does_not_wait_for_a_node_that_has_left(world, cluster):
     operator = world.client(cluster[0])
     cluster[2].holds_disk = True
