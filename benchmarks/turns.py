@@ -207,6 +207,7 @@ class Cluster:
                 peer_bind=f"{name}:15379",
                 join="id1:5379" if self.machines else None,
                 writes=writes,
+                protected_mode=False,
             )
             self.machines[name] = Machine(settings, self, own())
             self.pass_time(SETTLED_AFTER_US)

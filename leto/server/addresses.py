@@ -39,7 +39,7 @@ class Address:
     @property
     def is_loopback(self) -> bool:
         """True if the host is a loopback address or `localhost`."""
-        return self.host in {"localhost", "::1"} or self.host.startswith("127.")
+        return _is_loopback_host(self.host)
 
 
 @lru_cache(maxsize=1024)  # the leader's address is parsed for every forwarded command
@@ -81,6 +81,17 @@ def is_loopback_address(text: str) -> bool:
     """Return whether `text` is a `host:port` that leads each machine to itself."""
     address = parse_address(text)
     return address is not None and address.is_loopback
+
+
+@lru_cache(maxsize=1024)  # each new connection asks, and `ip_address` is slow
+def _is_loopback_host(host: str) -> bool:
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return host.lower() == "localhost"
+    # Only some versions of Python look into an address such as ::ffff:127.0.0.1 by themselves.
+    mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
+    return (mapped or address).is_loopback
 
 
 def _is_ipv6(text: str) -> bool:

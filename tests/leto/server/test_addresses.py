@@ -45,10 +45,16 @@ def test_a_host_that_means_every_interface_names_none(host):
     assert not Address(host, 1).has_specific_host
 
 
-@pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "127.3.2.1", "::1"])
+@pytest.mark.parametrize(
+    "host", ["localhost", "127.0.0.1", "127.3.2.1", "::1", "0:0::1", "::ffff:127.0.0.1"]
+)
 def test_loopback_is_this_machine(host):
     assert Address(host, 1).is_loopback
-    assert not Address("10.0.0.1", 1).is_loopback
+
+
+@pytest.mark.parametrize("host", ["", "10.0.0.1", "::ffff:10.0.0.1", "127.example.org"])
+def test_other_hosts_are_not_loopback(host):
+    assert not Address(host, 1).is_loopback
 
 
 @pytest.mark.parametrize(

@@ -10,13 +10,13 @@ from typing import Final
 
 from leto.raft.status import Status
 from leto.raft.types import NodeId
-from leto.resp import ErrorReply
 from leto.server.host.address_hints import depends_on_dns
 from leto.server.host.host import Host
 from leto.server.host.identity import NodeIdentity
 from leto.server.host.links import Links
 from leto.server.host.tasks import Task, start_task
 from leto.server.host.timers import Timer
+from leto.server.log.errors import is_login_required
 from leto.server.log.members.probe import Probe, parse_probe_result
 
 _INTERVAL_US: Final = 3_000_000
@@ -82,7 +82,7 @@ class HintSearch:
         probe = Probe(self._host, address, _PROBE_TIMEOUT_US)
         reply = yield from probe.next_reply()
         probe.close()
-        if isinstance(reply, ErrorReply) and reply.message.startswith("NOAUTH"):
+        if is_login_required(reply):
             self._locked_peers.add(peer)  # more probes would only add to its count of errors
         info, hints = parse_probe_result(reply), self._host.address_hints
         if info is None or info.node_id != peer:

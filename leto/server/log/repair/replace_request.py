@@ -148,6 +148,6 @@ class ReplaceRequest:
             return "not a Leto node"
         if "unknown subcommand" in reply.message and info.is_leader and self._is_own_cluster(info):
             return "the leader's release is too old to repair a node: upgrade it"
-        if reply.message.startswith("NOAUTH"):
+        if errors.is_login_required(reply):
             return f"it asks for a password: {self._host.settings.wording.secret_remedy}"
         return reply.message

@@ -79,6 +79,7 @@ class DatacenterMachine:
             peer_bind=f"{self.host}:15379",
             join=self.join,
             writes=WriteMode.MOVED,
+            protected_mode=False,
             raft=_RAFT_CONFIG,
         )
 

@@ -8,7 +8,7 @@ usual rules still hold. It has a client port of its own, where the walk's client
 from random import Random
 from typing import Final
 
-from leto.server import Settings
+from leto.server import Settings, WriteMode
 from leto_sim.systems.servers.cluster import ServerCluster, ServerMachine
 
 _CLIENT_PORT: Final = 5380
@@ -36,4 +36,6 @@ def draw_stray_settings(rng: Random, cluster: ServerCluster, machine: ServerMach
         limits=scenario.limits,
         raft=scenario.config,
         secret=secret,
+        protected_mode=False,
+        writes=WriteMode.REFUSE,
     )
