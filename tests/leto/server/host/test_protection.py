@@ -104,7 +104,9 @@ def test_a_denial_names_only_the_remedies_that_work(world, host, has_users):
 def test_an_address_on_the_network_needs_a_secret(settings, remedy):
     refused = Settings(name="a", **settings)
 
-    with pytest.raises(InvalidSettings, match="-secret SECRET.*-requirepass.*-secret-optional yes"):
+    with pytest.raises(
+        InvalidSettings, match=r"-secret SECRET.*-requirepass.*-secret-optional yes"
+    ):
         Protection(refused).check_addresses()
     Protection(attrs.evolve(refused, **remedy)).check_addresses()
     Protection(refused, TLS["TLS"]).check_addresses()
