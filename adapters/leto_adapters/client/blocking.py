@@ -59,7 +59,9 @@ def connect_blocking(
         name: The name that `Cluster.leader` reports while this program leads. Defaults to the host
             name.
         patience_s: How long to retry a command before raising `NoAnswer`.
-        **options: Passed to each `redis.asyncio.Redis`, for example `password` or `ssl`.
+        **options: Passed to each `redis.asyncio.Redis`, for example `password` or `ssl`. Leto
+            applies two of them itself: `max_connections` (default: 64) limits the commands that
+            are under way, and `socket_timeout` (default: 5 s) the time of one attempt.
 
     Yields:
         A proxy for the `Cluster`. Its methods block instead of being awaited, and its locks and

@@ -69,7 +69,6 @@ class Lease(Generic[ResultT]):
         self._requested_at_s = requested_at_s  # of the last request that has succeeded
         self._loss_reason: str | None = None
         self._loss_lock = threading.Lock()
-        self._is_kept = True
         self._has_cancelled_task = False
         self._earlier_cancellations = task.cancelling()
         self._loop = task.get_loop()
@@ -122,7 +121,6 @@ class Lease(Generic[ResultT]):
         LOGGER.warning("the lease of %r is lost: %s", self._name, reason)
 
     def _stop_keeping(self) -> None:
-        self._is_kept = False  # in Python 3.11, `wait_for` in redis-py can swallow a cancellation
         self._expiry_timer.cancel()
         self._renewal_task.cancel()
 
@@ -139,7 +137,7 @@ class Lease(Generic[ResultT]):
     async def _renew_periodically(self, value: ResultT) -> None:
         interval_s = self.claim.ttl_ms / 1000 / _RENEWALS_PER_TTL
         requested_at_s = self._requested_at_s
-        while self._is_kept:
+        while True:
             await asyncio.sleep(requested_at_s + interval_s - now_s())
             requested_at_s = now_s()
             if self.is_valid:
@@ -149,7 +147,7 @@ class Lease(Generic[ResultT]):
                 self._cancel_block()
 
     def _on_answer(self, renewed: ResultT | None, requested_at_s: float) -> None:
-        if not (self._is_kept and self.is_valid):
+        if not self.is_valid:
             return
         if renewed is None:
             self._record_loss("the cluster has refused to renew it")

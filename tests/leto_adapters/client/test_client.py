@@ -2,20 +2,23 @@
 
 import asyncio
 import socket
+import ssl
 import struct
 import time
+from contextlib import nullcontext
 
 import attrs
 import pytest
 import redis.asyncio
 
-from leto_adapters.client import NoAnswer, connect, connect_blocking
+from leto_adapters.client import LeaseLost, NoAnswer, connect, connect_blocking
 from leto_adapters.processes import wait_until
+from tests.support.certificates import certificates
 from tests.support.real_nodes import cluster_of_three
 
 pytestmark = pytest.mark.extended
 
-__all__ = ["cluster_of_three"]
+__all__ = ["certificates", "cluster_of_three"]
 
 
 @attrs.frozen
@@ -28,7 +31,7 @@ def addresses(nodes):
     return ",".join(f"127.0.0.1:{node.port}" for node in nodes)
 
 
-async def fake_node(error=None, on_connect=lambda _writer: None):
+async def fake_node(error=None, on_connect=lambda _writer: None, tls=None):
     """Start a server that answers each command with `error`, or else 1; also return its address."""
 
     async def answer(reader, writer):
@@ -39,7 +42,7 @@ async def fake_node(error=None, on_connect=lambda _writer: None):
             writer.write(b":1\r\n" if is_accepted else f"-{error}\r\n".encode())
         writer.close()
 
-    server = await asyncio.start_server(answer, "127.0.0.1")
+    server = await asyncio.start_server(answer, "127.0.0.1", ssl=tls)
     return server, f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
@@ -86,6 +89,37 @@ async def test_nothing_is_lost_and_nothing_counts_twice_while_leaders_die(cluste
 
     assert sorted(counted) == list(range(1, total + 1))
     assert [str(number) for number in range(20)] == done
+
+
+async def test_a_thousand_tasks_share_one_client_while_the_leader_dies(cluster_of_three):
+    counted = []
+
+    async def count(counter):
+        while not replacing.done():
+            counted.append(await counter.add())
+
+    async with connect(addresses(cluster_of_three), patience_s=100) as cluster:
+        counter = cluster.counter("crowd")
+        counted += await asyncio.gather(*(counter.add() for _ in range(1_000)))
+        replacing = asyncio.create_task(replace_leaders(cluster_of_three, times=1))
+        await asyncio.gather(replacing, *(count(counter) for _ in range(1_000)))
+        total = await counter.value()
+
+    assert list(range(1, total + 1)) == sorted(counted)
+
+
+async def test_a_block_that_has_outlived_its_lock_is_cancelled(cluster_of_three):
+    async def overrun(cluster):
+        async with cluster.lock("report", ttl_s=1):
+            time.sleep(1.1)  # noqa: ASYNC251 - slow synchronous work
+            for _ in range(100):
+                await cluster.counter("late").add()
+
+    async with connect(addresses(cluster_of_three)) as cluster:
+        with pytest.raises(LeaseLost):
+            await overrun(cluster)
+
+        assert await cluster.counter("late").value() <= 1  # the first may leave before the timer
 
 
 async def test_a_lock_has_one_holder_and_is_lost_with_the_cluster(cluster_of_three):
@@ -184,6 +218,23 @@ async def test_a_connection_that_is_reset_while_idle_is_replaced():
 
         assert 1 == await cluster.counter("visits").add()
         assert 2 == len(writers)
+
+
+@pytest.mark.parametrize("host, is_named", [("127.0.0.1", True), ("other.test", False)])
+async def test_a_certificate_must_name_the_host(host, is_named, certificates, monkeypatch):
+    look_up = socket.getaddrinfo
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda _, *rest, **options: look_up("127.0.0.1", *rest, **options)
+    )
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificates / "node.crt", certificates / "node.key")
+    server, address = await fake_node(tls=tls)
+    address = address.replace("127.0.0.1", host)
+    options = {"ssl": True, "ssl_ca_certs": str(certificates / "ca.crt"), "protocol": 2}
+
+    async with server, connect(address, patience_s=30 if is_named else 2, **options) as cluster:
+        with nullcontext() if is_named else pytest.raises(NoAnswer, match="mismatch"):
+            assert 1 == await cluster.counter("visits").value()
 
 
 async def test_what_is_no_address_is_refused():
