@@ -93,7 +93,6 @@ def test_letos_commands_trust_the_same_file(folder, ca, is_trusted):
     files = [folder / name for name in ("ours.crt", "node of ours.crt", "node of ours.key")]
     context, node = tls_context(*files), load(folder, f"node of {ca}", ["root"])
     context.check_hostname = False
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # these certificates have few extensions
 
     assert is_trusted == can_connect(context, node.accept_context(Port.CLIENT))
 
