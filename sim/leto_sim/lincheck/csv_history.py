@@ -5,6 +5,7 @@ record of the native format (`leto_sim.lincheck.history`).
 """
 
 import csv
+import io
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
@@ -43,7 +44,7 @@ _NUMBER: Final = re.compile(r"-?\d+([.,]\d+)?([eE][+-]?\d+)?")
 
 def records_in_table(text: str) -> Iterator[tuple[int, Record]] | None:
     """Return (line number, record) for each row, or None if no header row is found."""
-    lines = text.splitlines()
+    lines = io.StringIO(text, newline=None).readlines()
     for line_number, line in enumerate(lines[:_PREAMBLE_LINES_MAX], start=1):
         for delimiter in _DELIMITERS:
             header_cells = next(csv.reader([line], delimiter=delimiter), [])
@@ -66,7 +67,7 @@ def _parse_rows(
 
     `columns` has the standard name of each column, or an empty string for an ignored one.
     """
-    rows = csv.reader((f"{line}\n" for line in lines), delimiter=delimiter)
+    rows = csv.reader(lines, delimiter=delimiter)
     while True:
         line_number = header_line_number + rows.line_num + 1
         try:

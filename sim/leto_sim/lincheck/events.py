@@ -7,6 +7,7 @@ Events come as EDN, JSON or log lines. Each pair becomes a record of the native 
 as times, and timestamps are ignored.
 """
 
+import io
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypeAlias, cast
@@ -39,7 +40,7 @@ _KEY_OPS: Final = {"get": "GET", "put": "SET", "set": "SET", "append": "APPEND"}
 
 def events_in_log(text: str) -> Iterator[tuple[int, Event]]:
     """Yield (line number, event) for each line of a Jepsen log that holds an event."""
-    for line_number, line in enumerate(text.splitlines(), start=1):
+    for line_number, line in enumerate(io.StringIO(text, newline=None), start=1):
         if match := _LOG_LINE.search(line):
             try:
                 event_type, function, value, *_ = (*read_values(match[3]), None)

@@ -95,6 +95,21 @@ def test_the_format_and_the_model_are_found(text, model, operations, encoding):
     assert (model, operations, Verdict.LINEARIZABLE) == (name, count, finding.verdict)
 
 
+@pytest.mark.parametrize("separator", ["\u2028", "\x85"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        '{"client": 1, "op": "SET", "key": "x", "args": ["a|b"], "invoked": 1}\r\n',
+        "client,op,key,value,start,end\r1,set,x,a|b,0,1\r",
+        'INFO  jepsen.util - 0\t:invoke\t:put\t"a|b"\n',
+    ],
+)
+def test_a_value_may_contain_a_line_separator_of_unicode(text, separator):
+    (operation,) = read_file(text.replace("|", separator).encode()).operations
+
+    assert f"a{separator}b" == operation.command.argument.decode()
+
+
 @pytest.mark.parametrize(
     "text,right,wrong",
     [
@@ -148,7 +163,7 @@ def test_keys_may_hold_something_at_first(text, initial):
             "once upon a time",
             "has an unknown format; expected JSON lines, EDN, a Jepsen log",
         ),
-        ("a\0b", "is either binary, or UTF-16 without a byte-order mark: save it as UTF-8"),
+        ("a\0b", "is not a text file: save it as UTF-8"),
         ("op,start,end\nswap,1,2", "line 2: field 'op' must be one of cas, read, write, PUT, GET"),
         (
             "op,start,end\nread,noon,2",
