@@ -24,6 +24,11 @@ ENDPOINT_REMOVAL_S = 50  # Kubernetes' node-monitor-grace-period
 MODES = ("busy", "idle")
 
 
+@pytest.fixture(autouse=True)
+def _serve_job_queues(network):
+    network.serves_job_queues = True
+
+
 def start_cluster(network, count):
     """Start nodes with the installation's settings, but the guide's password and no TLS."""
     nodes = [network.add_machine(f"leto{number}", number) for number in range(1, count + 1)]

@@ -30,6 +30,11 @@ pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
 __all__ = ["network"]
 
 
+@pytest.fixture(autouse=True)
+def _serve_job_queues(network):
+    network.serves_job_queues = True
+
+
 class Shop:
     """A producer and a worker, which know only one node."""
 

@@ -1,4 +1,4 @@
-"""With the recommended settings, busy and idle workers survive a cluster without a leader."""
+"""With the job queue settings, busy and idle workers survive a cluster without a leader."""
 
 import os
 import signal

@@ -22,6 +22,10 @@ WAIT_FOR_THREE_VOTERS = (
     "until leto status --config settings.toml -a 127.0.0.1:7001 | grep -c ' follower ' | grep -qx 2"
     "; do sleep 0.1; done"
 )
+WAIT_FOR_A_LEADER = (
+    "until leto send --config settings.toml -a 127.0.0.1:7001 GET visits >/dev/null 2>&1"
+    "; do sleep 0.1; done"
+)
 
 
 def blocks(page, language):
@@ -33,7 +37,7 @@ def test_the_installation_has_the_settings_of_the_guide():
     installed = tomllib.loads((DOCS.parent / "examples/deploy/settings.toml").read_text())
 
     for name in "standalone", "overload-policy", "leader-wait":
-        assert recommended[name] == installed[name]
+        assert recommended.get(name) == installed.get(name)
 
 
 @pytest.mark.thorough
@@ -46,11 +50,13 @@ def test_the_steps_print_what_the_guide_shows_and_each_client_connects(tmp_path)
     lines = "".join(blocks(GUIDE, "console")).splitlines()
     typed = [line[2:] for line in lines if line.startswith("$ ")]
     shown = [line for line in lines if not line.startswith("$ ")]
-    typed.insert(typed.index("kill -9 %2 %3"), WAIT_FOR_THREE_VOTERS)
+    typed.insert(typed.index("kill -9 %2 %3; sleep 5"), WAIT_FOR_THREE_VOTERS)
 
-    output = run_in_shell("\n".join([*typed, "python clients.py"]), tmp_path, timeout_s=300)
+    output = run_in_shell(
+        "\n".join([*typed, WAIT_FOR_A_LEADER, "python clients.py"]), tmp_path, timeout_s=300
+    )
 
-    assert [*shown, "3", "4", "5"] == [line for line in output.splitlines() if "Killed" not in line]
+    assert [*shown, "2", "3"] == [line for line in output.splitlines() if "Killed" not in line]
 
 
 @pytest.mark.thorough

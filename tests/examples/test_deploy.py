@@ -34,7 +34,7 @@ def test_containers_are_given_settings_that_exist_and_protect_them(name):
 
 
 def test_every_example_has_the_settings_that_the_manual_recommends_for_applications():
-    recommended = {"standalone": "yes", "overload-policy": "wait", "leader-wait": "6s"}
+    recommended = {"standalone": "yes", "overload-policy": "reject", "leader-wait": "3s"}
     containers = [
         *environments("compose.yaml").values(),
         *environments("statefulset.yaml").values(),

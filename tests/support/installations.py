@@ -66,6 +66,8 @@ def network(tmp_path):
 class Network(ExitStack):
     """A switch, a name server and a certificate authority. Closing it ends all processes."""
 
+    serves_job_queues = False  # whether its nodes get the manual's further settings for those
+
     def __init__(self, directory):
         super().__init__()
         self.directory, self.machines = directory, {}
@@ -152,6 +154,8 @@ class Machine:
     def configure(self, checkout, join):
         """Install the settings of a checkout, with these machines in `join`."""
         text = (checkout / "examples/deploy/settings.toml").read_text("utf-8")
+        if self.network.serves_job_queues and "overload-policy" not in text:
+            text += 'overload-policy = "wait"\nleader-wait = "6s"\n'
         line = f"join = {[machine.host for machine in join]}"
         self.path("/etc/leto/settings.toml").write_text(re.sub("(?m)^join = .*", line, text))
 

@@ -3,7 +3,7 @@
 - `server_log`: a server's log, as the checks read it from the disk.
 - `reply_checker`: the replies to writes agree with the log.
 - `client_sockets`: each request gets one reply, in time.
-- `outages`: with the recommended settings, a server that cannot serve closes its connections.
+- `outages`: with the job queue settings, a server that cannot serve closes its connections.
 - `history`: the operations that are checked for linearizability.
 - `key_comparison`: all nodes have the same data.
 - `eviction`: only the keys that the policy allows are evicted.
