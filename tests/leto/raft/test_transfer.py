@@ -7,8 +7,9 @@ from leto.raft.actions import Refusal, Refused, RoleName
 from leto.raft.configuration import RemoveMember
 from leto.raft.events import DiskSpaceChanged, TransferRequested
 from leto.raft.messages import PreVote, TimeoutNow
+from leto.raft.traces.cluster import TransferStarted
 from leto.raft.types import NodeId
-from tests.support.hosts import matched
+from tests.support.hosts import Cluster, matched
 
 
 def transfer(host, to=None):
@@ -182,3 +183,87 @@ def test_a_follower_that_has_been_slow_is_not_preferred(cluster):
     transfer(leader)
 
     assert 3 == leader.status.transfer_target
+
+
+def beat_while_loading(cluster, loading, beats):
+    """Let time pass, in which the state machines of the `loading` nodes finish nothing."""
+    for _ in range(beats):
+        now = cluster[1].now + cluster[1].config.heartbeat_interval_us
+        for host in cluster.hosts.values():
+            host.now = now
+            if host.deadline <= now:
+                host.tick()
+        is_busy = True
+        while is_busy:
+            for host in cluster.hosts.values():
+                if host.id not in loading:
+                    host.work_all()
+                elif host.writes:
+                    host.written()
+            is_busy = cluster.deliver()
+
+
+def elect_without_applying(cluster):
+    """Let node 1 win an election, while no state machine does anything."""
+    for host in cluster.hosts.values():
+        host.now = cluster[1].deadline + host.config.election_timeout_max_us
+    while not cluster[1].plays(RoleName.LEADER):
+        cluster[1].tick()
+        for _ in range(10):
+            for host in cluster.hosts.values():
+                if host.writes:
+                    host.written()
+            cluster.deliver()
+    return cluster[1]
+
+
+@pytest.fixture
+def restarted(cluster):
+    """Node 1 restarts from a snapshot, with an entry that node 2 lacks; node 3 is down."""
+    cluster.cut_off = {2}
+    cluster[1].propose(b"acknowledged")
+    cluster.settle()
+    cluster[1].request_snapshot()
+    cluster.settle()
+    return Cluster([cluster[1].restarted(), cluster[2]])
+
+
+def test_a_leader_that_is_loading_hands_its_log_and_the_leadership_over(restarted):
+    loader = elect_without_applying(restarted)
+
+    beat_while_loading(restarted, {1}, beats=4)
+
+    assert loader.restores
+    assert restarted[2].status.is_ready
+    assert b"acknowledged" == restarted[2].content()
+
+
+def test_the_leadership_does_not_return_to_a_node_that_has_loaded(restarted):
+    elect_without_applying(restarted)
+    beat_while_loading(restarted, {1}, beats=4)
+    term = restarted[2].term
+
+    beat_while_loading(restarted, (), beats=50)
+
+    assert (RoleName.LEADER, term) == (restarted[2].role, restarted[2].term)
+
+
+@pytest.mark.parametrize("entry_count", [5, 1_500])  # too slow to apply, and too many
+def test_nodes_that_all_replay_their_logs_transfer_nothing_until_one_is_ready(make, entry_count):
+    log = make.entries(*[1] * entry_count)
+    cluster = Cluster([make.host(number, log=log, traced=True) for number in (1, 2, 3)])
+    leader = elect_without_applying(cluster)
+
+    beat_while_loading(cluster, {1, 2, 3}, beats=30)
+    assert not any(isinstance(record, TransferStarted) for record in leader.records)
+    beat_while_loading(cluster, {1, 2}, beats=4)
+
+    assert cluster[3].status.is_ready
+
+
+def test_a_leader_that_has_served_keeps_leading_when_it_falls_behind(cluster):
+    cluster[1].propose(*[b"x"] * 1_500)
+
+    beat_while_loading(cluster, {1}, beats=30)
+
+    assert cluster[1].plays(RoleName.LEADER)
