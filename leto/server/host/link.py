@@ -7,7 +7,7 @@ A link decodes incoming messages, and buffers outgoing bytes until the next flus
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 from leto.server.addresses import Address, parse_address
 from leto.server.host.connection_table import Endpoint
@@ -19,6 +19,9 @@ if TYPE_CHECKING:
     from leto.server.host.secret import LinkHandshake
     from leto.server.host.turn import Turn
     from leto.server.world import ConnectionId
+
+HANDSHAKE_BYTES_MAX: Final = 64 << 10
+"""How much a peer may send until it is authenticated. Decoding a large frame takes seconds."""
 
 HandshakeCallback: TypeAlias = Callable[[Hello | str], None]
 """A callback that receives the `Hello` of the dialled node, or an error message."""
@@ -67,6 +70,8 @@ class Link(Endpoint):
         # up.
         self.hello: Hello | None = None
         self.handshake: LinkHandshake | None = None  # the handshake in progress; set by `Links`
+        self.is_authenticated = False  # set by `Links` when the peer has proved the secret, if any
+        self._handshake_bytes_left = HANDSHAKE_BYTES_MAX
         self.last_seen_at = owner.turn.now
         self.is_closed = False  # set by `Links` when this node closes the link
         self.unsent_bytes = 0
@@ -77,6 +82,24 @@ class Link(Endpoint):
     def on_data(self, data: bytes) -> None:
         """Decode received bytes and pass each message to the owner; drop the link on bad data."""
         self.last_seen_at = self._owner.turn.now
+        if self.is_authenticated:
+            self._handle_frames(data)
+        else:
+            self._handle_handshake_frames(data)
+
+    def _handle_handshake_frames(self, data: bytes) -> None:
+        """Handle the bytes that a handshake may take, and the rest only if it ends within them."""
+        allowed, rest = data[: self._handshake_bytes_left], data[self._handshake_bytes_left :]
+        self._handshake_bytes_left -= len(allowed)
+        self._handle_frames(allowed)
+        if self.is_closed or not rest:
+            return
+        if self.is_authenticated:
+            self._handle_frames(rest)
+        else:
+            self._owner.drop(self, f"its handshake exceeds {HANDSHAKE_BYTES_MAX} bytes")
+
+    def _handle_frames(self, data: bytes) -> None:
         for frame in self._reader.feed(data):
             message = decode(frame)
             if isinstance(message, Unreadable):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from leto.server.host.link import Link
+from leto.server.host.link import HANDSHAKE_BYTES_MAX, Link
 from leto.server.host.turn import Turn
 from leto.server.world import ConnectionId
 from leto.wire import FrameReader, Goodbye, GoodbyeCode, Ping, encode
@@ -22,6 +22,7 @@ class LinkOwner:
 
     def on_message(self, link, word):
         self.words.append(word)
+        link.is_authenticated = True
         link.is_closed = isinstance(word, Goodbye)
 
     def drop(self, link, reason):
@@ -78,3 +79,16 @@ def test_its_keeper_is_told_that_the_other_side_hung_up(owner, link):
 
     assert 7 == link.unsent_bytes
     assert ["hung up: reset"] == owner.ends
+
+
+def test_a_large_frame_is_not_decoded_before_the_handshake_has_ended(owner, link):
+    link.on_data(encode_frame(UNKNOWN_TYPE, [bytes(HANDSHAKE_BYTES_MAX)]) + PING)
+
+    assert [f"dropped: its handshake exceeds {HANDSHAKE_BYTES_MAX} bytes"] == owner.ends
+    assert [] == owner.words
+
+
+def test_a_large_frame_may_arrive_together_with_the_end_of_the_handshake(owner, link):
+    link.on_data(PING + encode_frame(UNKNOWN_TYPE, [bytes(HANDSHAKE_BYTES_MAX)]) + PING)
+
+    assert ([], [Ping(), Ping()]) == (owner.ends, owner.words)
