@@ -43,6 +43,30 @@ def test_a_leader_with_a_full_disk_logs_its_successor(world):
     assert world.leader(machines[1:]).name == said["to"]
 
 
+def test_a_leader_that_is_still_loading_logs_its_successor(world):
+    leader, loader, ready = world.cluster(limits=Limits(snapshot_piece_bytes=100))
+    assert OK == world.client(leader).execute("SET large " + "x" * 100_000)
+    ready.cut_off()
+    assert OK == world.client(leader).execute("SET a b")
+    world.run(100)
+    assert OK == world.client(loader).execute("SNAPSHOT")
+    leader.kill()
+    loader.kill()
+    ready.unreachable = False
+    loader.start_with_held_disk()
+    while not loader.is_loading_snapshot():
+        loader.do_one_job()
+
+    for _ in range(500):  # half as many as its snapshot has pieces
+        loader.finish_disk_job()
+        world.run(4)
+
+    (said,) = loader.messages("transferring leadership: this node is still loading its data")
+    assert ready.name == said["to"]
+    assert loader.is_loading_snapshot()
+    assert b"b" == world.client(ready).execute("GET a")
+
+
 def test_a_leader_whose_disk_hangs_logs_why_it_steps_down(world):
     first, *others = world.cluster()
     first.holds_disk = True
