@@ -1,0 +1,8 @@
+"""Backup files for tests that need only their data."""
+
+from leto_adapters.stored_files.backup_file import write_backup
+
+
+def write_snapshot_as_backup(path, chunks):
+    description = {"cluster_id": "1", "node": "a", "index": 1, "unix_ms": 0, "keys": 0}
+    write_backup(path, [description | {"command_level": 1}], [(0, chunk) for chunk in chunks])
