@@ -1,11 +1,13 @@
 """`leto backup` from a running cluster, and `leto restore` into a new one."""
 
+from contextlib import suppress
+
 import pytest
 import redis
 
-from leto_adapters.commands import backup, restore
+from leto_adapters.commands import backup, export, restore
 from leto_adapters.processes import wait_until
-from tests.support.real_nodes import start
+from tests.support.real_nodes import free_ports, start
 
 IN_2100_MS = 4_102_444_800_000
 EVERY_TYPE = [
@@ -79,3 +81,48 @@ def test_a_damaged_file_and_a_directory_with_data_are_refused(cluster_of_three, 
     assert f"{raftdir} is not empty" in has_data
     assert f"{file} is damaged" in damaged
     assert [file, raftdir] == sorted(tmp_path.iterdir())
+
+
+@pytest.fixture(scope="module")
+def empty_node(new_node):
+    """A node that waits to join, as on a replaced machine. Nothing answers at its -join."""
+    node = new_node("empty", "-join", f"127.0.0.1:{free_ports(1)[0]}")
+    node.start()
+
+    def has_started():
+        with suppress(OSError):
+            return b"node_id:" in node.execute("INFO")
+
+    assert wait_until(has_started, timeout_s=60)
+    return node
+
+
+@pytest.mark.parametrize("command", [backup, export])
+def test_the_leader_provides_the_data_if_the_first_node_cannot(
+    cluster_of_three, empty_node, tmp_path, capsys, command
+):
+    leader = next(node for node in cluster_of_three if node.is_leading())
+    follower = next(node for node in cluster_of_three if node is not leader)
+    leader.execute("SET", "last", "acknowledged")
+    file = tmp_path / "file"
+
+    assert 0 == command.main([str(file), "-a", f"{empty_node.port},{follower.port}"])
+
+    assert f"from {leader.name}" in capsys.readouterr().out
+    assert b"acknowledged" in file.read_bytes()
+
+
+def test_a_user_that_the_first_node_does_not_know_yet_gets_a_backup(
+    cluster_of_three, empty_node, tmp_path, capsys
+):
+    leader = next(node for node in cluster_of_three if node.is_leading())
+    leader.execute("ACL", "SETUSER", "cron", "on", ">right", "~*", "+@all")
+    password = tmp_path / "password"
+    arguments = [str(tmp_path / "file"), "-a", f"{empty_node.port},{leader.port}"]
+    arguments += ["--user", "cron", "--password-file", str(password)]
+
+    password.write_text("right")
+    assert 0 == backup.main(arguments)
+    password.write_text("wrong")
+    assert 1 == backup.main(arguments)
+    assert "rejected the login" in capsys.readouterr().err

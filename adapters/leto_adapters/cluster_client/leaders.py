@@ -18,6 +18,7 @@ from leto.server.node_info import ListedMember, NodeInfo
 from leto_adapters.cluster_client.connection import (
     Client,
     Credentials,
+    LoginRejected,
     Unreachable,
     connect,
     explain_missing_leader,
@@ -137,14 +138,18 @@ class LeaderFinder:
         """Return the INFO of the first node that knows a leader, or else the first that responds.
 
         Also remember the member addresses that the nodes report. Raise `RetryLater` if none
-        responds.
+        responds, and `LoginRejected` if all that do reject the login.
         """
         infos: list[NodeInfo] = []
+        rejection: LoginRejected | None = None
         for address in addresses:  # if this is `_addresses`, it grows meanwhile
             try:
                 infos.append(fetch_info_at(address, self._credentials))
             except Unreachable as error:
                 self._errors[address] = error
+                continue
+            except LoginRejected as error:  # an empty node does not know the cluster's users yet
+                rejection = rejection or error
                 continue
             member_addresses = [
                 parse_address(member.client_address) for member in infos[-1].members
@@ -157,7 +162,7 @@ class LeaderFinder:
             if infos[-1].leader_address:
                 return infos[-1]
         if not infos:
-            raise RetryLater(self.obstacle or "waiting for a node that answers")
+            raise rejection or RetryLater(self.obstacle or "waiting for a node that answers")
         return infos[0]
 
     def _resolve_leader(self, info: NodeInfo) -> "Leader":
