@@ -32,6 +32,17 @@ def addresses_from_settings(settings: Mapping[str, str]) -> list[Address]:
     return [Address(host, local.port), *join_addresses]
 
 
+def find_own_addresses(settings: Mapping[str, str]) -> list[Address]:
+    """Return those of `addresses_from_settings` that are known to lead to the local node."""
+    local, *join_addresses = addresses_from_settings(settings)
+    if _parse_specific([settings["listen"]]):
+        return [local]
+    return [
+        local,
+        *[each for each in join_addresses if each.port == local.port and _find_route(each)[1]],
+    ]
+
+
 def _parse_specific(texts: Sequence[str]) -> list[Address]:
     addresses = [parse_partial_address(text.strip(), CLIENT_PORT) for text in texts]
     return [address for address in addresses if address and address.has_specific_host]
@@ -49,20 +60,28 @@ def _excludes(certificate_path: str, host: str) -> bool:
 
 
 def _find_own_host(addresses: Sequence[Address]) -> str:
-    """Return the host among `addresses` that is this machine, or the one from which it dials them.
-
-    Connecting a UDP socket sends nothing, but looks up the route.
-    """
+    """Return the host among `addresses` that is this machine, or the one that dials them."""
     source_hosts: list[str] = []
     for address in addresses:
-        with suppress(OSError, UnicodeError):
-            family, kind, _, _, target = socket.getaddrinfo(
-                address.host, address.port, type=socket.SOCK_DGRAM
-            )[0]
-            with socket.socket(family, kind) as route:
-                route.connect(target)
-                source = Address(route.getsockname()[0], 0)
-            if source.is_loopback or source.host == target[0]:
-                return address.host
-            source_hosts.append(source.host)
-    return source_hosts[0] if source_hosts else _LOOPBACK_HOST
+        source_host, is_this_machine = _find_route(address)
+        if is_this_machine:
+            return address.host
+        source_hosts.append(source_host)
+    return next(filter(None, source_hosts), _LOOPBACK_HOST)
+
+
+def _find_route(address: Address) -> tuple[str, bool]:
+    """Return the host from which this machine dials an address, and whether that is its own.
+
+    The host is empty if there is no route. Connecting a UDP socket sends nothing, but looks it up.
+    """
+    try:
+        family, kind, _, _, target = socket.getaddrinfo(
+            address.host, address.port, type=socket.SOCK_DGRAM
+        )[0]
+        with socket.socket(family, kind) as route:
+            route.connect(target)
+            source = Address(route.getsockname()[0], 0)
+    except (OSError, UnicodeError):
+        return "", False
+    return source.host, source.is_loopback or source.host == target[0]

@@ -23,6 +23,7 @@ class Observer:
     Attributes:
         network: The connections to the nodes.
         addresses: The client addresses at which to start looking for nodes.
+        own_addresses: Those of them that lead to this host's node, if its settings show that.
         local_directories: The data directories of this host's nodes, by name.
         paths: The archives, backups and data directories that may only be read.
         scratch: The directory for copies of other hosts' files.
@@ -30,6 +31,7 @@ class Observer:
 
     network: Network
     addresses: Sequence[str]
+    own_addresses: frozenset[str] = frozenset()
     local_directories: Mapping[str, Path] = attrs.field(factory=dict[str, Path])
     paths: SourceReader
     scratch: Path = Path()
@@ -55,6 +57,7 @@ class Observer:
             stored=stored,
             silent={address: str(error) for address, error in silent.items()},
             unresolved=tuple([at for at, error in silent.items() if isinstance(error, Unresolved)]),
+            own_addresses=self.own_addresses,
             files=self._reader,
             sources=self.paths.sources,
             explicit_ids=self.paths.explicit_ids,

@@ -34,7 +34,7 @@ class Place:
     """A node's data directory.
 
     Attributes:
-        name: The node's name.
+        name: The node's name, or its address if only that is known.
         address: The node's client address, or empty if that is unknown.
         directory: The path on the node's host.
         is_local: Whether that is this host, so that `leto recover` can change the directory.
@@ -229,7 +229,7 @@ class Plan:
         """Combine two plans, and order their steps by phase."""
         steps = dict.fromkeys([*self.steps, *other.steps])
         return Plan(
-            problems=self.problems + other.problems,
+            problems=tuple(dict.fromkeys(self.problems + other.problems)),
             steps=tuple(sorted(steps, key=lambda step: step.phase)),
             losses=self.losses + other.losses,
             notes=tuple(dict.fromkeys(self.notes + other.notes)),

@@ -5,6 +5,7 @@ Invariants:
        another history.
     2. A plan that can lose an acknowledged write says so in `losses`.
     3. A plan that continues without a member that does not answer names it in `excluded_names`.
+       If no log shows the members, every address counts as one (`unknown_members`).
     4. If the observations contradict each other, or do not settle a history, the plan has no steps.
 """
 
@@ -38,6 +39,7 @@ from leto_adapters.recovery.plan import (
 )
 from leto_adapters.recovery.remedies import Remedies, continue_rebuild
 from leto_adapters.recovery.shards import find_shards
+from leto_adapters.recovery.unknown_members import add_running_members, plan_unknown_members
 
 
 def make_plan(observations: Observations, request: Request) -> Plan:
@@ -76,6 +78,7 @@ def _plan_shards(observations: Observations, request: Request) -> Plan:
         shards.sort(key=lambda shard: shard.slots.start if shard.slots else 0)
         if waits := _wait_for_unknown_nodes(shards, observations):
             return Plan(steps=waits, shards=observations.remembered)
+        shards = add_running_members(shards, observations)
     if obstacles := [*conflicts, *_find_obstacles(shards, observations, request)]:
         return Plan(
             problems=tuple(observations.silent.values()),
@@ -91,6 +94,7 @@ def _plan_shards(observations: Observations, request: Request) -> Plan:
     if request.before_ms is not None and plan.needs:  # stop no shard unless all can be restored
         return Plan(needs=plan.needs, shards=observations.remembered)
     plan += _plan_connections(serving, observations) + _plan_outsiders(shards, observations)
+    plan += plan_unknown_members(plan, shards, observations)
     if not (plan.steps or observations.remembered):
         plan += Plan(notes=_describe_foreign_sources(shards, observations))
     return plan
