@@ -114,7 +114,7 @@ class Reader:
         return self.number(U8) != 0
 
     def optional_flag(self) -> bool:
-        """Return a trailing boolean without consuming it; False if an older node has omitted it."""
+        """Return a trailing boolean without consuming it; False if the sender has omitted it."""
         return self._offset < len(self._data) and self._data[self._offset] != 0
 
     def blob(self, size_bytes: int) -> bytes:
