@@ -2,6 +2,8 @@
 
 The old directories are only read. `leto.salvage` combines their logs, and the new node applies the
 result when it starts, so this works for any state machine that the log and a snapshot describe.
+
+A server's old log is raised to `OLDEST_SERVED_LEVEL` at once, because only then can an epoch begin.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -14,14 +16,16 @@ import attrs
 from leto.archive.choice import Undecided, choose_history
 from leto.archive.histories import History, group_into_histories
 from leto.control_commands import control_command
+from leto.kv.commands.table import find_command
+from leto.kv.requests.envelope import skip_envelope
 from leto.kv.sharding import changes
-from leto.levels import EPOCHS_LEVEL
+from leto.levels import EPOCHS_LEVEL, OLDEST_SERVED_LEVEL
 from leto.lineage import HistoryEnds
 from leto.raft.entries import Command, Entry
 from leto.raft.types import Index
 from leto.salvage.merge import MergedLog, find_missing_voters, merge_logs
 from leto.salvage.scan import CannotSalvage, LogScan
-from leto.server.log.entries import find_requests
+from leto.server.log.entries import decode_entry_requests, find_requests
 from leto.server.log.machine_files import MACHINE_DIRECTORY
 from leto.server.settings import Settings
 from leto_adapters.errors import Failed
@@ -101,11 +105,16 @@ def repair(
         level, is_shard = int(base.description["command_level"]), "slots" in base.description
         for entry in merged.entries:
             level, is_shard = level_after(entry, level), is_shard or _changes_shard_map(entry)
+        is_raised = level < OLDEST_SERVED_LEVEL and (
+            base.is_store() if base.size_bytes else _has_redis_commands(chosen_scans)
+        )
+        level = OLDEST_SERVED_LEVEL if is_raised else level
         NewLog(
             snapshot_id=merged.snapshot.last_included,
             chunks=base.read_chunks(),
             entries=merged.entries,
             command_level=level,
+            raises_level=is_raised,
             is_shard=is_shard,
             lineage=extend_lineage(
                 history.copies[0],
@@ -147,6 +156,21 @@ def _choose_directories(
         )
     paths = [path for path, copy in copies.items() if choice.contains(copy)]
     return choice, paths, describe_passed_over(choice, histories)
+
+
+def _has_redis_commands(scans: Sequence[LogScan]) -> bool:
+    """Return whether any intact entry, kept or not, shows that the logs are those of a server.
+
+    A request of one word shows nothing, because a machine of bytes logs its commands like that.
+    """
+    commands = (
+        request[skip_envelope(request, 0) :]
+        for scan in scans
+        for entry in scan.entries.values()
+        if isinstance(entry.payload, Command)
+        for request in decode_entry_requests(entry.payload.data)
+    )
+    return any(len(command) > 1 and find_command(command[0]) for command in commands)
 
 
 def _changes_shard_map(entry: Entry) -> bool:

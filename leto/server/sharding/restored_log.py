@@ -18,7 +18,7 @@ from leto.control_commands import epoch_command, level_command
 from leto.kv.sharding import changes
 from leto.kv.sharding.slots import first_session_id
 from leto.kv.storage.snapshot import MAGIC_PREFIX, change_sessions
-from leto.levels import EPOCHS_LEVEL, HELD_SHARDS_LEVEL, SHARDING_LEVEL
+from leto.levels import EPOCHS_LEVEL, OLDEST_SERVED_LEVEL, SHARDING_LEVEL
 from leto.lineage import Lineage
 from leto.raft.actions import Write
 from leto.raft.configuration import EMPTY_CONFIGURATION
@@ -104,7 +104,7 @@ class RestoredLog:
         """
         if self.held is not None:
             return [
-                level_command(HELD_SHARDS_LEVEL),
+                level_command(OLDEST_SERVED_LEVEL),
                 changes.hold_shard_command(shard_id, self.held),
                 changes.set_store_id_command(shard_id, self.store_id),
             ]

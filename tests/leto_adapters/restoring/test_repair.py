@@ -3,8 +3,10 @@
 import pytest
 
 from leto.kv import KeyValueMachine
+from leto.levels import OLDEST_SERVED_LEVEL
 from leto.raft.entries import Entry, Noop
 from leto.raft.types import EntryId
+from leto.server.log.entries import decode_entry_requests
 from leto.wal import snapshot_name
 from leto_adapters.commands import check, repair
 from leto_adapters.runtime.directory import DataDirectory
@@ -36,6 +38,11 @@ def entries_in(path):
         return list(read_log(directory).entries)
 
 
+def kept_in(path):
+    """The entries without the last one, which begins the epoch."""
+    return entries_in(path)[:-1]
+
+
 def test_three_directories_that_are_damaged_in_different_places_become_one(
     run_repair, tmp_path, capsys
 ):
@@ -45,7 +52,7 @@ def test_three_directories_that_are_damaged_in_different_places_become_one(
     assert 0 == run_repair(all_files)
 
     assert 3 == capsys.readouterr().out.count("is damaged at offset")
-    assert [ENTRIES[0], Entry(ENTRIES[1].id, Noop()), *ENTRIES[2:]] == entries_in(tmp_path / "new")
+    assert [ENTRIES[0], Entry(ENTRIES[1].id, Noop()), *ENTRIES[2:]] == kept_in(tmp_path / "new")
     assert 1 == len(check.check_directory(tmp_path / "new")["members"])
     assert all_files[0] == {file.name: file.read_bytes() for file in (tmp_path / "old0").iterdir()}
 
@@ -66,7 +73,7 @@ def test_a_possible_loss_must_be_accepted(
 
     assert 0 == run_repair(all_files, "--accept-loss")
     assert reason in capsys.readouterr().out
-    assert last_index == entries_in(tmp_path / "new")[-1].id.index
+    assert last_index == kept_in(tmp_path / "new")[-1].id.index
 
 
 def test_damage_at_the_end_of_most_logs_is_reported(run_repair, capsys):
@@ -82,3 +89,47 @@ def test_the_directory_of_a_running_node_is_refused(run_repair, tmp_path, capsys
 
     running.close()
     assert "is in use by a running node" in capsys.readouterr().err
+
+
+def level_and_next_session_of(path):
+    machine = KeyValueMachine()
+    for entry in entries_in(path):
+        for request in decode_entry_requests(entry.payload.data):
+            machine.apply(request, 1)
+    return machine.command_level, machine.apply((b"SESSION", b"REGISTER"), 1)
+
+
+@pytest.mark.parametrize("request_text", ["SET a 1", "DATABASE 3 AS shop SESSION REGISTER"])
+@pytest.mark.parametrize("is_snapshot", [False, True])
+def test_an_old_log_of_keys_is_raised_and_begins_an_epoch(
+    run_repair, tmp_path, capsys, request_text, is_snapshot
+):
+    snapshot, index = (SNAPSHOT, 6) if is_snapshot else (None, 1)
+    writes = [append(command(index, 1, request_text))]
+
+    assert 0 == run_repair([log_files(node, writes, snapshot=snapshot) for node in (1, 2, 3)])
+
+    level, session_id = level_and_next_session_of(tmp_path / "new")
+    assert OLDEST_SERVED_LEVEL == level
+    assert session_id > 1 << 32
+    assert "warning" not in capsys.readouterr().out
+
+
+def test_an_epoch_begins_although_only_entries_behind_the_damage_show_the_keys(
+    run_repair, tmp_path
+):
+    entries = [command(1, 1, "DATABASE 0 CLOCK 0"), command(2, 1), command(3, 1)]
+    logs = [log_files(node, list(map(append, entries))) for node in (1, 2, 3)]
+
+    assert 0 == run_repair([damage(files, entries[1]) for files in logs], "--accept-loss")
+
+    assert level_and_next_session_of(tmp_path / "new")[1] > 1 << 32
+
+
+@pytest.mark.parametrize("request_text", ["SET", "COMPARE 1", "CALL header call"])
+def test_the_log_of_a_program_gets_no_level_of_the_server(run_repair, tmp_path, request_text):
+    entry = command(1, 1, request_text)  # a machine of bytes takes any one word as a command
+
+    assert 0 == run_repair([log_files(node, [append(entry)]) for node in (1, 2, 3)])
+
+    assert [entry] == entries_in(tmp_path / "new")

@@ -107,7 +107,7 @@ def test_an_election_keeps_sessions(world, operator):
     assert not has_ended(operator, other, session_id)
 
 
-def test_the_command_has_no_effect_while_old_nodes_may_be_members():
+def test_the_command_has_no_effect_in_the_replay_of_an_old_log():
     machine = KeyValueMachine()
     machine.apply(level_command(7), 1)
     machine.apply((b"SESSION", b"REGISTER"), 1)
