@@ -66,8 +66,7 @@ def parse_archive(
         )
     if path_text.lower() in _OFF_WORDS:
         return None
-    # Earlier releases took such a word for the name of a directory. Keep using one that exists.
-    if path_text.lower() in _ON_WORDS and not Path(path_text).is_dir():
+    if path_text.lower() in _ON_WORDS:
         raise WrongOption(
             f"{wording.setting('archive', repr(path_text))} is not a directory: give its path,"
             " such as /backups/archive"

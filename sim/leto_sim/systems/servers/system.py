@@ -152,7 +152,7 @@ class ServerSystem(ClusterSystem):
     # --- The ending ---
 
     def recover(self) -> None:
-        """Upgrade any node that runs an old release, and then heal the cluster."""
+        """Restart the servers if they still write an old log, and then heal the cluster."""
         self.cluster.upgrade()
         super().recover()
 

@@ -99,22 +99,18 @@ def test_a_node_that_starts_from_an_old_copy_of_its_disk_rejoins(world, machines
     assert "has lost log entries" in info_fields(victim, "persistence")["last_repair_reason"]
 
 
-def test_a_follower_of_an_older_release_that_has_lost_entries_is_only_reported(world, machines):
+def test_a_follower_that_has_lost_entries_is_reported_until_it_is_repaired(world, machines):
     leader, _, victim = machines
     old_files = copy.deepcopy(victim.files)
     assert world.client(leader).execute("SET newer value") == OK
     victim.kill()
     victim.files = old_files
+
     victim.start()
-    world.step_until(lambda: leader.consensus.links.is_up(victim.raft.node_id))
-    world.settle()
 
-    for link in leader.consensus.links._links.values():
-        link.hello = attrs.evolve(link.hello, command_level=6)
-    world.run(1_000)
-
-    assert not victim.has_ended
-    assert "member_lost_data" in condition_names(leader)
+    world.step_until(lambda: "member_lost_data" in condition_names(leader))
+    wait_until_repaired(victim)
+    assert "member_lost_data" not in condition_names(leader)
 
 
 def test_a_torn_tail_is_no_reason_for_a_replacement(world, machines):
@@ -331,22 +327,6 @@ def test_a_node_that_may_not_repair_itself_exits_and_changes_nothing(machines, s
 
     assert victim.exit_code == 4
     assert sorted(victim.files) == names
-
-
-def test_a_node_waits_while_its_leader_is_too_old_to_replace_it(world, machines):
-    leader, _, victim = machines
-    unknown = ErrorReply("ERR unknown subcommand 'REPLACE'. Try RAFT HELP.")
-    handlers = leader.node.status.clients.dispatcher.handlers
-    serve_raft = handlers["raft"]
-    handlers["raft"] = lambda connection, _request: connection.reply(unknown)
-
-    restart_with_flipped_bit(victim, b"one-value")
-    world.run(3_000)
-    assert "too old" in victim.node.status.repair_state.wait_reason
-    handlers["raft"] = serve_raft
-
-    wait_until_repaired(victim)
-    assert_is_voter_with_all_data(victim, machines)
 
 
 def test_a_node_whose_id_cannot_be_read_exits(machines):
