@@ -7,5 +7,6 @@ a failure. A test gets a world of `leto_sim.hosts`, to which `simulated_world` a
 `output` hides what the runs print and log, except for the reported one. `work` decides how
 many seeds a test gets. After them, `hold_search` holds threads at the points of `hold_choice`.
 
+`replicas` tests the callers of a replicated object.
 `real_world` and `proxy` inject faults between real programs and a real server.
 """

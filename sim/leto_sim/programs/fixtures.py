@@ -80,7 +80,7 @@ def as_pytest_test(
     main: Callable[..., object], search: Callable[[BoundTest], None], *, fresh_fixtures: bool
 ) -> Callable[..., None]:
     """Turn `main(world, ...)` into a test with `request` in place of the world."""
-    parameters = list(_signature_of(main).parameters.values())
+    parameters = list(signature_of(main).parameters.values())
     self_names = [parameter.name for parameter in parameters[:1] if parameter.name == "self"]
     others = {
         parameter.name: parameter
@@ -130,7 +130,7 @@ def as_pytest_test(
     return test
 
 
-def _signature_of(function: Callable[..., object]) -> inspect.Signature:
+def signature_of(function: Callable[..., object]) -> inspect.Signature:
     """Return a signature, even if an annotation has a name that only type checkers import."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format  # noqa: PLC0415 - new in this version
