@@ -27,7 +27,10 @@ class DatabaseReplaced(NotCommitted):
 
 
 class OutcomeUnknown(sqlite3.OperationalError):
-    """An error raised if a commit got no answer in time. It may still take effect."""
+    """An error raised if a commit may have taken effect, or may still do so.
+
+    Unless `cluster_timeout` is set, the lack of a majority does not raise it: the commit waits.
+    """
 
     sqlite_errorcode = sqlite3.SQLITE_IOERR_FSYNC
     sqlite_errorname = "SQLITE_IOERR_FSYNC"

@@ -67,7 +67,7 @@ class Group:
         self, request_type: RequestType, body: bytes, part: CommitPart
     ) -> tuple[NodeState, Head]:
         """Ask the node that has admitted this transaction, and if that fails, commit `part`."""
-        attempts = self._link.begin_attempts()
+        attempts = self._link.begin_attempts(is_own=request_type is RequestType.JOIN)
         state = self._link.try_once(request_type, body, attempts)
         if state is not None:
             version = VERSION.unpack(state.details) if state.details else (_NO_NUMBER, part.new_id)
