@@ -4,5 +4,5 @@
 - `connection` has a blocking connection to one node.
 - `info` parses what a node of any release says about itself and its cluster.
 - `leaders` finds the leader of each shard, and sends it commands.
-- `visitors` tells which members of a database need not be running.
+- `jobs` tells which members of a database need not be running.
 """

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
+from leto_adapters.cluster_client.jobs import is_database, list_jobs
 from leto_adapters.cluster_client.leaders import (
     LeaderFinder,
     NoSuchMember,
     RetryLater,
     retry_until_done,
 )
-from leto_adapters.cluster_client.visitors import is_database, list_visitors
 from leto_adapters.commands import subcommand
 from leto_adapters.errors import Failed
 
@@ -32,7 +32,7 @@ def main(arguments: Sequence[str]) -> int:
             ) from error
         slots = leader.slots
         retry_until_done(lambda: _leave(leaders, options.name, leader.first_slot))
-        if any(visitor.name == options.name for visitor in list_visitors(leader.info)):
+        if any(job.name == options.name for job in list_jobs(leader.info)):
             print(f"{options.name} is no longer a member")
         elif is_database(leader.info):
             print(f"{options.name} is no longer a member. Remove it from peers= on all hosts")

@@ -13,7 +13,6 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from leto.wal.frames import segment_number
 from leto_adapters.database.node.owners import Owner
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.network.certificates import Tls
@@ -57,12 +56,7 @@ def _file_to_import(settings: NodeSettings) -> Path | None:
     """Return `initial`, if it exists and the node has no log yet."""
     if settings.initial is None or not Path(settings.initial).is_file():
         return None
-    return None if has_log(settings.directory) else Path(settings.initial)
-
-
-def has_log(directory: Path) -> bool:
-    """Return whether a node has run in this directory, and has not lost its log."""
-    return any(segment_number(file.name) is not None for file in directory.iterdir())
+    return None if settings.has_log else Path(settings.initial)
 
 
 def _load_code(settings: NodeSettings) -> None:
