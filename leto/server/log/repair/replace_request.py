@@ -141,13 +141,11 @@ class ReplaceRequest:
         return True
 
     def _describe_failure(self, answer: _Answer) -> str:
-        reply, info = answer.reply, answer.info
+        reply = answer.reply
         if isinstance(reply, str):
             return reply
         if not isinstance(reply, ErrorReply):
             return "not a Leto node"
-        if "unknown subcommand" in reply.message and info.is_leader and self._is_own_cluster(info):
-            return "the leader's release is too old to repair a node: upgrade it"
         if errors.is_login_required(reply):
             return f"it asks for a password: {self._host.settings.wording.secret_remedy}"
         return reply.message

@@ -6,10 +6,7 @@ import pytest
 from leto.raft.actions import RoleName
 from leto.resp import OK, ErrorReply, Simple
 from leto.server import WriteMode
-from leto.server.admin.check_result import CheckResult
 from leto.server.keys import consistency_check
-from leto.server.keys.consistency_check import ConsistencyCheck
-from leto.wire import Subject
 
 
 @pytest.fixture
@@ -165,23 +162,6 @@ def test_a_repaired_node_serves_again_although_another_node_times_out(world):
 
     assert b"right" == world.client(machines[1]).execute("GET a")
     assert [None] * 5 == list(map(result_of, machines))
-
-
-@pytest.mark.plain
-@pytest.mark.usefixtures("short_timeouts")
-def test_a_repaired_node_of_release_0_9_serves_again_too(world, monkeypatch):
-    def receive_like_0_9(check, sender, message, on_message=ConsistencyCheck.on_message):
-        if message.subject is Subject.RESULT:
-            check._on_result(message.check_id, CheckResult.decode(message.data))
-        else:
-            on_message(check, sender, message)
-
-    monkeypatch.setattr(ConsistencyCheck, "on_message", receive_like_0_9)
-    machines = world.cluster(5)
-
-    diverge_while_another_node_is_slow(world, machines)
-
-    assert b"right" == world.client(machines[1]).execute("GET a")
 
 
 @pytest.mark.plain
