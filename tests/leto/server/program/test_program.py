@@ -287,3 +287,16 @@ def test_an_operator_may_upgrade_a_cluster_of_programs(world):
     world.run(1_000)
 
     assert before + 1 == len(first.ledger.lines) == len(second.ledger.lines)
+
+
+def test_a_node_that_has_begun_a_second_cluster_allows_only_stale_reads(world):
+    first, *_ = offices(world)
+    assert [b"1"] == first.propose(b"acknowledged")
+    first.machine.kill()
+    first.machine.files.clear()
+
+    first.open()  # without join=, as the first time
+    world.run(3_000)
+
+    assert one(first.read(ReadPolicy.INDEX), Refused).startswith("TWO CLUSTERS")
+    assert isinstance(first.read(ReadPolicy.STALE)[-1], Readable)
