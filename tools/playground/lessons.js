@@ -5,11 +5,17 @@
 const running = (cluster) => cluster.nodes.filter((node) => node.up);
 const leaderOf = (cluster) => running(cluster).filter((node) => node.role === "leader")
   .sort((one, other) => other.term - one.term)[0];
-const isCutOff = (cluster, name) => cluster.nodes.every((other) => (
-  other.name === name || cluster.cuts.some(([source, target]) => source === name && target === other.name)));
-const replies = (cluster, command) => cluster.replies.filter((reply) => command.test(reply.command));
+const nodeNamed = (cluster, name) => cluster.nodes.find((node) => node.name === name);
+const replies = (cluster, command) => cluster.replies.filter((reply) => command.test(reply.command ?? ""));
 const isError = (reply) => reply.text.startsWith("(error)");
 const isOk = (reply) => reply.text === "OK";
+
+/** Returns whether just one server is down, and was a follower before. */
+function hasLostFollower(cluster, notes) {
+  notes.roles = { ...notes.roles, ...Object.fromEntries(running(cluster).map(({ name, role }) => [name, role])) };
+  const stopped = cluster.nodes.filter((node) => !node.up);
+  return stopped.length === 1 && notes.roles[stopped[0].name] === "follower";
+}
 
 const LESSONS = [
   {
@@ -41,8 +47,8 @@ const LESSONS = [
     title: "Two of three are enough",
     text: "The cluster accepts writes as long as a majority of its servers can reach each other.",
     tasks: [
-      ["Kill a follower. Then type at the leader: set a 1", (cluster) => (
-        running(cluster).length === 2 && replies(cluster, /^set /i).some(isOk))],
+      ["Kill a follower. Then type at the leader: set a 1", (cluster, notes) => (
+        hasLostFollower(cluster, notes) && replies(cluster, /^set /i).some(isOk))],
       ["Kill the other follower. At the last server, type: set a 2", (cluster) => (
         running(cluster).length === 1 && replies(cluster, /^set /i).some(isError))],
       ["Start one server, wait for a leader, and type there: set a 3", (cluster) => (
@@ -57,10 +63,10 @@ const LESSONS = [
     tasks: [
       ["Press “Cut off” at the leader.", (cluster, notes) => {
         notes.oldLeader = leaderOf(cluster)?.name;
-        return isCutOff(cluster, notes.oldLeader);
+        return leaderOf(cluster)?.isCutOff;
       }],
       ["At the same server, type: set color red", (cluster, notes) => (
-        cluster.typed.some(({ node, line }) => node === notes.oldLeader && /^set color /i.test(line)))],
+        cluster.replies.some(({ node, line }) => node === notes.oldLeader && /^set color /i.test(line ?? "")))],
       ["Wait for a new leader, and type there: set size big", (cluster, notes) => (
         replies(cluster, /^set size /i).some((reply) => reply.node !== notes.oldLeader && isOk(reply)))],
       ["Wait for the old leader's error. Then press “Repair the network”, and type there: get color", (cluster, notes) => (
@@ -72,7 +78,7 @@ const LESSONS = [
     title: "Catch up from a snapshot",
     text: "Each server keeps a list of all writes, the log; the table at the bottom shows it. A log that only grows would fill the disk. So a server saves a copy of its data, a snapshot, and deletes old entries.",
     tasks: [
-      ["Kill a follower.", (cluster) => running(cluster).length < cluster.nodes.length],
+      ["Kill a follower.", hasLostFollower],
       ["At the leader, type “incr n” eight times. The ↑ key repeats a command.", (cluster, notes) => {
         notes.count = (notes.count ?? 0) + replies(cluster, /^incr /i).filter((reply) => !isError(reply)).length;
         return notes.count >= 8;
@@ -93,12 +99,13 @@ const LESSONS = [
     tasks: [
       ["Press “Cut off” at the leader, and wait until another server leads.", (cluster, notes) => {
         const leader = leaderOf(cluster);
-        notes.oldLeader ??= leader;
-        return leader && leader.name !== notes.oldLeader.name && leader.term > notes.oldLeader.term;
+        if (leader?.isCutOff) [notes.oldLeader, notes.oldTerm] = [leader.name, leader.term];
+        const node = nodeNamed(cluster, notes.oldLeader);
+        return node?.up && node.isCutOff && leader?.term > notes.oldTerm;
       }],
       ["Press “Repair the network”, and look at the old leader.", (cluster, notes) => {
-        const node = cluster.nodes.find(({ name }) => name === notes.oldLeader.name);
-        return node?.role === "follower" && node.term > notes.oldLeader.term;
+        const node = nodeNamed(cluster, notes.oldLeader);
+        return node?.role === "follower" && node.term > notes.oldTerm;
       }],
     ],
     end: "The old leader sees a later term, and follows. A leader needs two of three votes. Two leaders in one term would need four votes, but three servers have only three.",

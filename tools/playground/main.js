@@ -3,13 +3,13 @@
 const $ = (id) => document.getElementById(id);
 const STATES_MAX = 3000;  // kept for the slider; two minutes of real time
 const STORY_LINES = 9;
+const ACTION_CONTROLS = "#repair, #faults, #bug, #add, #step, .server input, .server button:not([data-do=files])";
 if (location.protocol === "file:") {
   $("loading-text").textContent = "Browsers run the playground only from a web server: use `make playground`.";
 }
 const worker = new Worker("worker.js");
 let states = [];  // of the current cluster, oldest first
 let pastState = null;  // the state that the slider has selected; null in the present
-let typed = [];  // the lines that the visitor has entered since the last state
 let speed = "full";
 let generation = 0;  // counts clusters, so that late reports about an earlier one are ignored
 
@@ -28,7 +28,7 @@ worker.onmessage = ({ data }) => {
   if (data.state && data.generation === generation) receiveState(JSON.parse(data.state));
   if (data.files) showFiles(data.node, JSON.parse(data.files));
   if (data.history) open(data.history, "_blank", "noopener");
-  if (data.address) copyLink(data.address);
+  if (data.visit) copyLink(data.visit);
   if (data.notice) showNotice(data.notice);
 };
 
@@ -57,29 +57,31 @@ function receiveState(cluster) {
   const explained = speed === "slow" || speed === "step" ? cluster.messages : [];  // too many otherwise
   const news = [...cluster.sentences, ...explained.flatMap((message) => message.sentence ?? [])];
   cluster.story = [...previous?.story ?? opening(cluster), ...news].slice(-STORY_LINES);
-  cluster.typed = typed.splice(0);
   if (previous?.seconds === cluster.seconds) states.pop();
   states = [...states.slice(1 - STATES_MAX), cluster];
 
   updateMessages(cluster.messages);
-  for (const node of cluster.nodes) showServer(cluster, node);
+  showServers(cluster);
   cluster.replies.forEach(showReply);
   showSimulatorControls(cluster);
-  checkTask(cluster);
-  if (previous) return;
-  selectCard((leaderOf(cluster) ?? cluster.nodes[0]).name);
+  if (previous) {  // the first state of a linked visit has replies that have counted already
+    checkTask(cluster);
+    return;
+  }
   $("loading").hidden = true;
   $("visit").hidden = false;
 }
 
 function showSimulatorControls({ hasFaults, hasBug, violation }) {
   setText($("faults"), hasFaults ? "Stop random faults" : "Start random faults");
-  $("bug").disabled = hasBug;
+  for (const control of document.querySelectorAll(ACTION_CONTROLS)) {
+    control.disabled = Boolean(violation) || (control.id === "bug" && hasBug);
+  }
   $("violation").hidden = !violation;
   if (!violation) return;
   const [property, explanation] = violation;
   setText($("violation"), `The simulator has stopped. Violated property: “${property}”. ${explanation}`
-    + " (the last entries of the logs, as index@term).");
+    + " (the last entries of the logs, as index@term). “Restart the lesson” begins anew.");
 }
 
 function drawFrame(now) {
@@ -103,7 +105,7 @@ const finishedLessons = new Set();
 
 function beginLesson(index) {
   generation += 1;
-  [states, pastState, typed] = [[], null, []];
+  [states, pastState] = [[], null];
   messages.clear();
   removeCards();
   if (LESSONS[index].pausedTasks) setSpeed("step");
@@ -179,8 +181,9 @@ function showMessage({ offsetX, offsetY }) {
   $("message").showModal();
 }
 
-async function copyLink(address) {
-  location.hash = `lesson=${lessonIndex + 1}&${address}`;
+async function copyLink(visit) {
+  const lesson = { lesson: lessonIndex + 1, task: taskIndex, notes: JSON.stringify(notes), speed };
+  location.hash = new URLSearchParams({ ...lesson, ...visit }).toString();
   try { await navigator.clipboard.writeText(location.href); } catch { return; }  // the address bar has it
   $("share").textContent = "Copied";
   setTimeout(() => { $("share").textContent = "Copy link"; }, 1500);
@@ -213,8 +216,17 @@ $("past").addEventListener("input", () => {
   pastState = states.slice(0, -1)[$("past").value] ?? null;
 });
 
-const linkedLessonIndex = new URLSearchParams(location.hash.slice(1)).get("lesson") - 1;
+/** Continues the lesson of the page's address, at the task and the speed that were copied. */
+function openLink(link) {
+  openLesson(LESSONS[link.get("lesson") - 1] ? link.get("lesson") - 1 : 0);
+  const { tasks, pausedTasks } = LESSONS[lessonIndex], task = Number(link.get("task"));
+  if (Number.isInteger(task) && task >= 0 && task <= tasks.length) taskIndex = task;
+  try { notes = { ...JSON.parse(link.get("notes")) }; } catch { /* a damaged link has no notes */ }
+  setSpeed(Object.hasOwn(FLIGHT_MS, link.get("speed")) ? link.get("speed") : taskIndex < pausedTasks ? "step" : "full");
+  showLessonProgress();
+}
+
 setTheme(matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
-openLesson(LESSONS[linkedLessonIndex] ? linkedLessonIndex : 0);
+openLink(new URLSearchParams(location.hash.slice(1)));
 worker.postMessage({ begin: location.hash.slice(1) });
 requestAnimationFrame(drawFrame);

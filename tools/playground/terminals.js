@@ -3,9 +3,20 @@
 const TERMINAL_LINES_MAX = 300;
 const cards = new Map();  // server name -> its card and its tab
 
-function showServer(cluster, node) {
+function showServers(cluster) {
+  for (const [name, { card, tab }] of cards) {
+    if (cluster.nodes.some((node) => node.name === name)) continue;
+    card.remove();
+    tab.remove();
+    cards.delete(name);
+  }
+  cluster.nodes.forEach(showServer);
+  if (!document.querySelector(".server.selected")) selectCard((leaderOf(cluster) ?? cluster.nodes[0]).name);
+}
+
+function showServer(node) {
   if (!cards.has(node.name)) cards.set(node.name, createCard(node.name));
-  const { card, tab } = cards.get(node.name), isCut = isCutOff(cluster, node.name);
+  const { card, tab } = cards.get(node.name), isCut = node.isCutOff;
   const role = node.up ? node.role || "starting" : "down";
   card.dataset.role = role;
   setText(tab, `${node.name} · ${role}`);
@@ -14,7 +25,7 @@ function showServer(cluster, node) {
   setText(power, node.up ? "Kill" : "Start");
   power.dataset.do = node.up ? "kill" : "start";
   setText(network, isCut ? "Reconnect" : "Cut off");
-  network.dataset.do = isCut ? "mend" : "cut off";
+  network.dataset.do = isCut ? "reconnect" : "cut off";
 }
 
 /** Changes an element's text only if it differs, since replacing it can swallow a click. */
@@ -42,7 +53,6 @@ function createCard(name) {
   card.querySelector(".buttons").addEventListener("click", ({ target }) => {
     const action = target.dataset.do;
     if (action === "files") worker.postMessage({ files: name });
-    else if (action === "mend") act("mend");
     else if (action) act(action, name);
   });
   listenToTerminal(name, card.querySelector("form"));
@@ -62,11 +72,10 @@ function listenToTerminal(name, form) {
     if (!line) return;
     position = history.push(line);
     input.value = "";
-    print(name, `${name}> ${line}`, "command");
-    typed.push({ node: name, line });
     act("type", name, line);
   });
   input.addEventListener("keydown", (event) => {
+    if (event.ctrlKey && event.key === "c" && input.selectionStart === input.selectionEnd) act("interrupt", name);
     const direction = { ArrowUp: -1, ArrowDown: 1 }[event.key];
     if (!direction) return;
     event.preventDefault();
@@ -82,7 +91,13 @@ function print(name, text, className = "") {
   output.scrollTop = output.scrollHeight;
 }
 
-function showReply({ node, text, wire: [sent, received] }) {
+/** Prints a reply, or a line that the visitor has typed. */
+function showReply({ node, line, text, wire: [sent, received] = [] }) {
+  if (!cards.has(node)) return;  // the server has left
+  if (line !== undefined) {
+    print(node, `${node}> ${line}`, "command");
+    return;
+  }
   if ($("bytes").checked && sent) print(node, `→ ${sent}`, "wire");
   if ($("bytes").checked && received) print(node, `← ${received}`, "wire");
   print(node, text, /^\(error\)|^Error|^Could not/.test(text) ? "error" : "");

@@ -6,10 +6,10 @@ const VERSION = "@@VERSION@@";
 const FILES = JSON.parse('@@FILES@@');  // name -> bytes
 const SLICE_MS = 25;
 const REPORT_MS = 40;
-// Simulated seconds per real second. Slow motion is slow only during an election or a command.
-const RATES = { fast: 8, full: 1, slow: 1 }, SLOW = 0.004;
+// Simulated seconds per real second. Slow motion slows down further for an election or a command.
+const RATES = { fast: 8, full: 1, slow: 0.4, step: 0 }, BUSY_SLOWDOWN = 100;
 let Playground = null, playground = null, generation = 0;
-let speed = "full", isBusy = false, advancedAt = 0, reportedAt = 0;
+let speed = "full", advancedAt = 0, reportedAt = 0;
 
 async function download() {
   const whole = Object.values(FILES).reduce((sum, size) => sum + size, 0), done = {};
@@ -32,50 +32,45 @@ async function begin(address) {
   postMessage({ progress: 90, text: "Starting three servers…" });
   python.runPython("import sys; sys.path.insert(0, '/leto')");
   ({ Playground } = python.pyimport("leto_sim.api.playground"));
-  const visit = read(address);
-  playground = Playground(visit.seed);
-  if (visit.version !== VERSION && visit.actions.length)
-    postMessage({ notice: `This link was made with Leto ${visit.version}, and this is ${VERSION}: the replay may differ.` });
-  const replay = playground.replay(python.toPy(visit.actions));
-  for (const number of replay)
-    postMessage({ progress: 90 + 10 * number / visit.actions.length, text: "Replaying the linked visit…" });
+  try {
+    replay(python, new URLSearchParams(address));
+  } catch {
+    postMessage({ notice: "This link is damaged, so the playground starts from the beginning." });
+    playground = Playground(1);
+  }
   advancedAt = performance.now();
   setInterval(advance, 10);
 }
 
-function read(address) {
-  const parts = new URLSearchParams(address);
-  try {
-    const actions = JSON.parse(parts.get("do") ?? "[]");
-    return { seed: Number(parts.get("seed") ?? 1), version: parts.get("version"), actions };
-  } catch {
-    postMessage({ notice: "This link is damaged, so the playground starts from the beginning." });
-    return { seed: 1, version: VERSION, actions: [] };
-  }
+function replay(python, link) {
+  const actions = JSON.parse(link.get("do") ?? "[]"), version = link.get("version") ?? VERSION;
+  playground = Playground(Number(link.get("seed") ?? 1));
+  if (version !== VERSION)
+    postMessage({ notice: `This link was made with Leto ${version}, and this is ${VERSION}: the replay may differ.` });
+  for (const share of playground.replay(python.toPy(actions), Number(link.get("steps"))))
+    postMessage({ progress: 90 + 10 * share, text: "Replaying the linked visit…" });
 }
 
 function advance() {
   const now = performance.now(), passed = Math.min(now - advancedAt, 100);
   advancedAt = now;
-  if (speed !== "step") {
-    const rate = speed === "slow" && isBusy ? SLOW : RATES[speed];
-    const until = playground.now_us + passed * 1000 * rate;
-    while (!playground.has_failed && playground.now_us < until && performance.now() < now + SLICE_MS) playground.advance(until, 20);
+  let remaining = passed * 1000 * RATES[speed];
+  while (remaining > 0 && performance.now() < now + SLICE_MS) {
+    remaining = playground.advance(remaining, 20, speed === "slow" ? BUSY_SLOWDOWN : 1);
   }
   if (now - reportedAt >= REPORT_MS) report();
 }
 
 function report() {
   reportedAt = performance.now();
-  isBusy = playground.is_busy;
   postMessage({ state: playground.state(), generation });
 }
 
 self.onmessage = ({ data }) => {
   if (data.begin !== undefined) begin(data.begin).catch((error) => postMessage({ notice: String(error) }));
+  if (data.speed) speed = data.speed;
   if (!playground) return;
   try {
-    if (data.speed) speed = data.speed;
     if (data.restart) {
       playground.destroy();
       [playground, generation] = [Playground(data.restart), data.generation];
@@ -87,11 +82,10 @@ self.onmessage = ({ data }) => {
       const page = new Blob([playground.history_page()], { type: "text/html" });
       postMessage({ history: URL.createObjectURL(page) });
     }
-    if (data.share) {
-      const actions = playground.link();
-      postMessage({ address: new URLSearchParams({ version: VERSION, seed: playground.seed, do: actions }).toString() });
-    }
     report();
+    if (data.share) {  // after the report, so that the page has seen all that the link holds
+      postMessage({ visit: { version: VERSION, seed: playground.seed, steps: playground.step_count, do: playground.link() } });
+    }
   } catch (error) {
     postMessage({ notice: String(error).trim().split("\n").pop() });
   }

@@ -2,8 +2,8 @@
 
 The manual is written to be read in the repository, so its links also lead to files outside docs/.
 Each such file becomes a page of the site too. The navigation is read from docs/README.md, which is
-the manual's table of contents in the repository. A comment `<!-- site: TEXT -->` directly above a
-paragraph replaces that paragraph on the site.
+the manual's table of contents in the repository. A comment `<!-- site: TEXT -->` becomes TEXT on
+the site, and replaces the paragraph directly below it, if there is one.
 """
 
 import os
@@ -23,7 +23,7 @@ _LINK: Final = re.compile(r"\]\((?!\w+://|#)(?P<path>[^)#\s]+)(?P<anchor>#[^)\s]
 _CONTENTS_LINE: Final = re.compile(
     r"^(?:## (?P<part>.+)|### (?P<section>.+)|- \[(?P<title>.+?)\]\((?P<path>.+?)\))", re.MULTILINE
 )
-_SITE_ONLY: Final = re.compile(r"<!-- site:\s*((?s:.*?))-->\n(?:.+\n)+")
+_SITE_ONLY: Final = re.compile(r"<!-- site:\s*((?s:.*?))-->\n(?:.+\n)*")
 _MERMAID: Final = re.compile(r"^ *(?:```|~~~)+ *mermaid", re.MULTILINE)
 _LANGUAGES: Final = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini"}
 

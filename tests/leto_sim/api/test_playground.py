@@ -1,6 +1,8 @@
 """The servers behind the page, without a browser."""
 
 import json
+import shutil
+import socket
 import subprocess
 import sys
 from importlib.util import find_spec
@@ -8,12 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from leto.resp import RESP3, Double, MapReply, SetReply, Verbatim, encode_reply
 from leto_sim.api.playground import Playground
+from leto_sim.api.playground.terminal import format_like_redis_cli
 from tools.playground.build import PACKAGES
 
 
 def wait(playground):
-    playground.advance(playground.now_us + 5_000_000, steps_max=100_000)
+    playground.advance(5_000_000, steps_max=100_000)
 
 
 @pytest.mark.extended
@@ -42,9 +46,9 @@ def test_a_value_survives_the_leader_and_a_link_repeats_the_visit():
     wait(visit)
 
     again = Playground()
-    list(again.replay(json.loads(visit.link())))
-    wait(again)
+    list(again.replay(json.loads(visit.link()), visit.step_count))
 
+    assert visit.now_us == again.now_us
     assert leader != visit.leader.name == again.leader.name
     assert [True, True] == [r'"\"hello\""' in one.state() for one in (visit, again)]
 
@@ -53,11 +57,11 @@ def test_a_value_survives_the_leader_and_a_link_repeats_the_visit():
 def test_random_faults_violate_a_property_only_with_the_planted_bug():
     visit = Playground(seed=5)
     visit.do(("toggle faults",))
-    visit.advance(visit.now_us + 15_000_000, steps_max=100_000)
-    assert not visit.has_failed
+    visit.advance(15_000_000, steps_max=100_000)
+    assert json.loads(visit.state())["violation"] is None
 
     visit.do(("plant bug",))
-    visit.advance(visit.now_us + 300_000_000, steps_max=1_000_000)
+    visit.advance(300_000_000, steps_max=1_000_000)
 
     violated_property, _ = json.loads(visit.state())["violation"]
     assert "a vote goes only to a candidate whose log is up to date" == violated_property
@@ -78,3 +82,69 @@ def test_the_state_shows_a_partition_a_command_and_an_election():
     assert (
         f"{visit.leader.name} has the votes of a majority, and leads term 2." in state["sentences"]
     )
+
+
+def sentences_after(visit, *action):
+    visit.do(action)
+    wait(visit)
+    return json.loads(visit.state())["sentences"]
+
+
+@pytest.mark.extended
+def test_an_action_that_is_not_possible_says_why_and_is_not_recorded():
+    visit = Playground()
+    removal = sentences_after(visit, "remove", "id3")
+
+    refusals = [sentences_after(visit, *action) for action in (("start", "id3"), ("remove", "id2"))]
+
+    assert "id3 has left the cluster." in removal
+    assert "id3 has crashed." not in removal
+    assert [
+        ["id3 is not in the cluster."],
+        ["id2 stays, because the others would be no majority without it."],
+    ] == refusals
+    assert [("remove", "id3")] == [action for _, action in visit.actions]
+
+
+@pytest.mark.extended
+def test_slow_motion_shows_a_candidate_for_half_a_second_or_more():
+    visit = Playground()
+    visit.do(("kill", visit.leader.name))
+    roles = []
+
+    for _ in range(100):  # as the page does, for each report in four seconds
+        visit.advance(16_000, steps_max=1_000, busy_slowdown=100)
+        roles += [node["role"] for node in json.loads(visit.state())["nodes"]]
+
+    assert roles.count("candidate") >= 12
+
+
+@pytest.mark.extended
+@pytest.mark.skipif(not shutil.which("redis-cli"), reason="needs redis-cli")
+@pytest.mark.parametrize(
+    "reply",
+    [
+        b'a\n\t"\\\xc3\xa9\x00',
+        Double(1.5),
+        Verbatim(b"one line"),
+        MapReply(((b"a", 1), (b"b", (b"c", None)))),
+        MapReply(()),
+        SetReply((b"a", 1)),
+        SetReply(()),
+        tuple(range(10)),
+    ],
+)
+def test_a_reply_looks_as_in_redis_cli(reply):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = str(server.getsockname()[1])
+        with (
+            subprocess.Popen(
+                ["redis-cli", "-p", port, "--no-raw", "GET", "a"], stdout=subprocess.PIPE, text=True
+            ) as cli,
+            server.accept()[0] as connection,
+        ):
+            connection.recv(100)
+            connection.sendall(encode_reply(reply, RESP3))
+            printed, _ = cli.communicate()
+
+    assert printed.splitlines() == format_like_redis_cli(reply).splitlines()

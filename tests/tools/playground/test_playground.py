@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 import threading
+from contextlib import contextmanager
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -44,7 +45,32 @@ class Visitor:
         self.page = page
         page.goto(address)
         expect(page.locator("#visit")).to_be_visible(timeout=PATIENCE_MS)
-        page.get_by_label("Fast").check()
+
+    def choose(self, speed):
+        self.page.get_by_label(speed).check()
+
+    def click(self, button):
+        self.page.get_by_role("button", name=button).click()
+
+    def reads(self, sentence):
+        expect(self.page.locator("#story")).to_contain_text(sentence, timeout=PATIENCE_MS)
+
+    def waits(self, seconds):
+        """Let some simulated time pass."""
+        now = float(self.page.locator("#clock").inner_text().split()[0])
+        condition = f"parseFloat(document.getElementById('clock').textContent) >= {now + seconds}"
+        self.page.wait_for_function(condition, timeout=PATIENCE_MS)
+
+    @contextmanager
+    def link(self):
+        """Copy the link, and yield another visitor who has opened it."""
+        earlier_url = self.page.url
+        self.click("Copy link")
+        self.page.wait_for_url(lambda url: url != earlier_url)
+        # An open page's servers would run beside all further tests.
+        with self.page.context.new_page() as page:
+            yield Visitor(page, self.page.url)
+            assert page.locator("#notice").is_hidden()
 
     def server(self, name):
         return self.page.locator(".server", has=self.page.get_by_role("heading", name=name))
@@ -85,7 +111,12 @@ def visitor(address):
         browser = playwright.chromium.launch(
             executable_path=executable, args=["--disable-gpu", "--no-sandbox"]
         )
-        yield Visitor(browser.new_context().new_page(), address)
+        page, errors = browser.new_context().new_page(), []
+        page.on("pageerror", lambda error: errors.append(error.stack))
+        visitor = Visitor(page, address)
+        visitor.choose("Fast")
+        yield visitor
+        assert [] == errors
         browser.close()
 
 
@@ -106,24 +137,19 @@ def test_each_server_answers_and_the_value_survives_the_leader(visitor):
     visitor.type(leader, "get greeting", '"<b>hello</b>"')
 
 
-def test_a_link_repeats_the_visit(visitor, address):
-    visitor.page.get_by_role("button", name="Copy link").click()
-    visitor.page.wait_for_function("location.hash.length > 10")
-    page = visitor.page.context.new_page()
-
-    again = Visitor(page, visitor.page.url)
-
-    again.type(again.leader(), "get greeting", '"<b>hello</b>"')
-    assert page.locator("#notice").is_hidden()
-    page.close()  # or its servers would run beside all further tests
+def test_a_link_repeats_the_visit(visitor):
+    with visitor.link() as again:
+        again.type(again.leader(), "get greeting", '"<b>hello</b>"')
 
 
 def begin(visitor, lesson):
     """Continue from the previous lesson if that is finished, as a visitor does."""
     next_lesson = visitor.page.get_by_role("button", name="Next lesson")
-    (
-        next_lesson if next_lesson.is_visible() else visitor.page.get_by_label(f"Lesson {lesson}:")
-    ).click()
+    is_next = visitor.page.locator("#lesson-title").inner_text().startswith(f"{lesson - 1}. ")
+    if is_next and next_lesson.is_visible():
+        next_lesson.click()
+    else:
+        visitor.page.get_by_label(f"Lesson {lesson}:").click()
     expect(visitor.page.locator("#lesson-title")).to_contain_text(f"{lesson}. ")
     return visitor.leader()
 
@@ -150,6 +176,9 @@ def test_lesson_2_lose_the_leader(visitor):
     visitor.has_done(1)
     visitor.press(leader, "Kill")
     visitor.has_done(2)
+    with visitor.link() as again:
+        again.has_done(2)
+        expect(again.server(leader).locator(".output")).to_contain_text("> set greeting hello")
     visitor.type(visitor.leader(but=leader), "get greeting", '"hello"')
     visitor.press(leader, "Start")
     visitor.has_done(4)
@@ -173,7 +202,11 @@ def test_lesson_4_a_write_without_an_answer(visitor):
     leader = begin(visitor, 4)
     visitor.press(leader, "Cut off")
     visitor.has_done(1)
-    visitor.page.wait_for_timeout(4_000)  # a slow visitor, for whom the leader would step down
+    with visitor.link() as again:  # meanwhile, the leader would step down if time passed
+        again.has_done(1)
+        expect(again.page.get_by_label("Paused")).to_be_checked()
+        assert leader == again.leader()
+        again.type(leader, "set color red", "(error) UNKNOWN")
     visitor.type(leader, "set color red", "(error) UNKNOWN")
     visitor.page.get_by_label("Fast").check()
     visitor.type(visitor.leader(but=leader), "set size big", "OK")
@@ -212,6 +245,93 @@ def test_lesson_7_let_the_simulator_find_a_bug(visitor):
     visitor.has_done(3)
     expect(visitor.page.locator("#violation")).to_contain_text("whose log is up to date")
     expect(visitor.page.locator("#notice")).to_be_hidden()
+
+
+def test_a_violation_disables_the_controls_and_is_in_the_link(visitor):
+    for control in ("#add", "#faults", ".server input", "[data-do=remove]"):
+        expect(visitor.page.locator(control).first).to_be_disabled()
+
+    with visitor.link() as again:
+        assert again.page.locator("#violation").is_visible()
+        again.has_done(3)
+
+
+def test_a_removed_server_loses_its_card(visitor):
+    begin(visitor, 1)
+    removed, other = visitor.followers()
+
+    visitor.press(removed, "Remove")
+
+    visitor.reads(f"{removed} has left the cluster.")
+    expect(visitor.server(removed)).to_have_count(0)
+    visitor.press(other, "Remove")
+    visitor.reads(f"{other} stays, because the others would be no majority without it.")
+    with visitor.link() as again:
+        expect(again.page.locator(".server")).to_have_count(2)
+
+
+def test_a_server_that_cannot_be_added_says_why(visitor):
+    begin(visitor, 4)  # time is paused
+
+    visitor.click("Add a server")
+    visitor.click("Add a server")
+
+    visitor.reads("The members change one at a time")
+    expect(visitor.page.locator(".server")).to_have_count(4)
+
+
+def test_slow_motion_shows_the_votes(visitor):
+    leader = begin(visitor, 1)
+    visitor.choose("Slow motion")
+
+    visitor.press(leader, "Kill")
+
+    visitor.page.wait_for_function("document.querySelector('.server[data-role=candidate]')")
+    visitor.reads("votes for")
+    visitor.choose("Fast")
+
+
+def test_reconnect_concerns_only_its_own_server(visitor):
+    begin(visitor, 1)
+    visitor.press("id1", "Cut off")
+    visitor.press("id2", "Cut off")
+
+    visitor.press("id1", "Reconnect")
+
+    visitor.reads("id1 is connected again.")
+    assert ["Cut off", "Reconnect", "Cut off"] == visitor.page.locator(
+        ".buttons button:nth-child(2)"
+    ).all_inner_texts()
+    assert visitor.leader(but="id2") in {"id1", "id3"}
+
+
+@pytest.mark.parametrize("lesson", [5, 6])
+def test_killing_the_leader_completes_no_other_task(visitor, lesson):
+    leader = begin(visitor, lesson)
+    visitor.waits(1)
+
+    visitor.press(leader, "Kill")
+    new_leader = visitor.leader(but=leader)
+    visitor.waits(2)
+
+    visitor.has_done(0)
+    visitor.press(leader, "Start")
+    visitor.waits(5)
+    visitor.press(*{5: (leader, "Kill"), 6: (new_leader, "Cut off")}[lesson])
+    visitor.has_done(1)
+
+
+def test_a_terminal_behaves_like_redis_cli(visitor):
+    leader = begin(visitor, 1)
+
+    visitor.type(leader, "blpop q 0", "Ctrl-C gives up")
+    visitor.page.get_by_label(f"Command for {leader}").press("Control+c")
+    visitor.type(leader, r'set f "a\nb"', "OK")
+    visitor.type(leader, "strlen f", "(integer) 3")
+    visitor.type(leader, "hello 3", '1# "server" =>')
+    visitor.type(leader, "info", "# Server")
+
+    assert visitor.server(leader).locator(".output div").last.inner_text().startswith("# Server\n")
 
 
 def test_a_phone_shows_the_task_the_picture_and_a_terminal_together(visitor):

@@ -18,6 +18,7 @@ from leto_sim.api.playground.narration import explain_change, explain_message, l
 from leto_sim.api.playground.planted_bug import votes_ignore_logs
 from leto_sim.api.playground.terminal import Terminal
 from leto_sim.api.simulated_cluster import SimulatedCluster
+from leto_sim.nemesis.operator import MEMBERS_MAX
 from leto_sim.reports.text import NodeSummary
 from leto_sim.systems.servers.clients.redis_client import ClientBehaviour
 from leto_sim.systems.servers.clients.workloads import RedisWorkload
@@ -49,6 +50,7 @@ _FILE_TAIL_BYTES: Final = 256  # how much of each file's end is shown
 _LOST_AFTER_EVENTS: Final = 40  # a message still in flight after this many is shown as lost
 _ENTRIES_SHOWN: Final = 12  # at the end of each log
 _FAULT_INTERVAL_US: Final = 1_500 * MS  # between two random faults
+_BUSY_AFTER_VOTE_US: Final = 10 * MS  # longer than the disk write between two messages of a vote
 
 Action: TypeAlias = Sequence[str]
 """A visitor's action and its arguments: `("type", "id1", "SET a b")`, `("kill", "id2")`."""
@@ -75,6 +77,10 @@ class Playground(SimulatedCluster):
         self.actions: list[tuple[int, Action]] = []
         self._failure: RunResult | None = None
         self._terminals: dict[str, Terminal] = {}
+        self._reconnectors: dict[str, Callable[[], None]] = {}  # for each server that is cut off
+        self._leaving: str | None = None  # the server whose removal is under way
+        self._clock_us: float = self.now_us  # unlike `now_us`, it also moves between two steps
+        self._voting_until_us = 0
         self._has_bug = False
         self._fault_rng = Random(seed)
         self._next_fault_us: int | None = None  # None while random faults are off
@@ -89,12 +95,28 @@ class Playground(SimulatedCluster):
 
     # --- Time -----------------------------------------------------------------------------
 
-    def advance(self, until_us: int, steps_max: int) -> None:
-        """Advance virtual time to `until_us`, but by at most `steps_max` scheduler steps."""
+    def advance(self, for_us: float, steps_max: int, busy_slowdown: int = 1) -> float:
+        """Let time pass, and return how much of it remains after `steps_max` scheduler steps.
+
+        During an election or a command, virtual time passes `busy_slowdown` times more slowly.
+        """
         for _ in range(steps_max):
-            if self.now_us >= until_us or self._failure:
-                return
+            if self._failure:
+                return 0
+            slowdown = busy_slowdown if self._is_busy else 1
+            next_step_us = self._run.scheduler.queue[0][0]
+            wait_us = (next_step_us - self._clock_us) * slowdown
+            if wait_us > for_us:
+                self._clock_us += for_us / slowdown
+                return 0
+            for_us -= wait_us
             self._run_next_callback()
+        return for_us
+
+    @property
+    def _is_busy(self) -> bool:
+        is_voting = self._clock_us < self._voting_until_us
+        return is_voting or any(terminal.is_busy for terminal in self._terminals.values())
 
     def next_event(self) -> None:
         """Advance until a server sends a message or changes its state, or for one second."""
@@ -105,14 +127,18 @@ class Playground(SimulatedCluster):
                 return
             self._run_next_callback()
 
-    def replay(self, actions: Sequence[tuple[int, Action]]) -> Iterator[int]:
-        """Replay the result of `link`, and periodically yield how many actions are done."""
-        for done_count, (step_count, action) in enumerate(actions):
-            while self.step_count < step_count and not self._failure:
-                self._run_next_callback()
-                if self.step_count % 1_000 == 0:
-                    yield done_count
+    def replay(self, actions: Sequence[tuple[int, Action]], step_count: int) -> Iterator[float]:
+        """Replay the result of `link` up to `step_count`, and periodically yield the progress."""
+        for action_step_count, action in actions:
+            yield from self._run_to_step(action_step_count, step_count)
             self.do(action)
+        yield from self._run_to_step(step_count, step_count)
+
+    def _run_to_step(self, step_count: int, last_step_count: int) -> Iterator[float]:
+        while self.step_count < step_count and not self._failure:
+            self._run_next_callback()
+            if self.step_count % 1_000 == 0:
+                yield self.step_count / max(step_count, last_step_count)
 
     def link(self) -> str:
         """Return this visit's actions as JSON, for the page's URL."""
@@ -121,6 +147,7 @@ class Playground(SimulatedCluster):
     def _run_next_callback(self) -> None:
         """Run the scheduler's next callback, or a random fault if one is due."""
         is_fault_due = self._next_fault_us is not None and self.now_us >= self._next_fault_us
+        flight_count = len(self._history.flights)
         try:
             with votes_ignore_logs() if self._has_bug else nullcontext():
                 self._call_checked(
@@ -129,34 +156,65 @@ class Playground(SimulatedCluster):
         except SimulationFailed as error:
             self._failure = error.result
         self.step_count += 1
+        self._clock_us = max(self._clock_us, self.now_us)
+        if any(explain_message(new)[0] == "vote" for new in self._history.flights[flight_count:]):
+            self._voting_until_us = self.now_us + _BUSY_AFTER_VOTE_US
+        for terminal in self._terminals.values():
+            terminal.show_long_wait()
         self._narrate_changes()
 
     # --- Visitors' actions ------------------------------------------------------------------
 
     def do(self, action: Action) -> None:
-        """Perform an action now, and record it for replay. A failed run ignores all actions."""
+        """Perform an action now, and record it for replay; or say why it is not possible."""
         if self._failure:
             return
-        self.actions.append((self.step_count, tuple(action)))
         action_name, *arguments = action
+        if refusal := self._refuse(action_name, arguments[0] if arguments else None):
+            self._sentences.append(refusal)
+            return
         self._action_handlers[action_name](*arguments)
+        self.actions.append((self.step_count, tuple(action)))
         self._open_terminals()
         self._narrate_changes()
+
+    def _refuse(self, action_name: str, name: str | None) -> str | None:
+        """Return why an action at the server `name`, if any, would do nothing now."""
+        operator = self._system.operator
+        if name is not None and name not in self._names:
+            return f"{name} is not in the cluster."
+        if action_name in {"slow disk", "snapshot"} and not self.node(str(name)).is_running:
+            return f"{name} is not running."
+        if action_name in {"add", "remove"} and self.leader is None:
+            return "Only a leader can change the members, and there is none."
+        if action_name in {"add", "remove"} and not operator.is_idle:
+            return "The members change one at a time, and the last change is not complete yet."
+        if action_name == "add" and len(self._names) >= MEMBERS_MAX:
+            return f"The playground has room for {MEMBERS_MAX} servers."
+        if action_name == "remove" and not operator.may_lose_disk(self._nemesis.machine(str(name))):
+            return f"{name} stays, because the others would be no majority without it."
+        return None
+
+    @property
+    def _names(self) -> Sequence[str]:
+        return [machine.name for machine in self._servers.machines]
 
     @property
     def _action_handlers(self) -> Mapping[str, Callable[..., None]]:
         """The function that performs each kind of action, by the name that the page sends."""
         return {
             "type": self._type,
-            "kill": lambda name: self.crash(name, with_power=False),
+            "interrupt": self._interrupt_terminal,
+            "kill": self.kill,
             "start": self.start,
             "cut off": self._cut_off,
+            "reconnect": self._reconnect,
             "mend": self._repair_network,
             "reset": self._reset_connection,
             "slow disk": lambda name: self.stall_disk(name, _SLOW_DISK_US),
             "snapshot": self.take_snapshot,
             "add": self.add_node,
-            "remove": self.remove_node,
+            "remove": self._remove,
             "toggle faults": self._toggle_random_faults,
             "plant bug": self._plant_bug,
         }
@@ -164,6 +222,7 @@ class Playground(SimulatedCluster):
     def _type(self, name: str, line: str) -> None:
         """Type a line into a node's terminal; print a connection error if the node is down."""
         terminal, machine = self._terminals[name], self._nemesis.machine(name)
+        terminal.echo(line)
         if machine.process is None:
             terminal.write(
                 f"Could not connect to Redis at {machine.client_address}: Connection refused"
@@ -171,12 +230,31 @@ class Playground(SimulatedCluster):
         else:
             terminal.type(line)
 
+    def _interrupt_terminal(self, name: str) -> None:
+        """Close a terminal's connection and open a new one, as when redis-cli is restarted."""
+        self._terminals.pop(name).write("^C")
+        self._servers.clients[f"terminal of {name}"].kill()
+
+    def _remove(self, name: str) -> None:
+        self.remove_node(name)
+        self._leaving = name
+        self._sentences.append(f"The cluster is asked to remove {name}.")
+
     def _cut_off(self, name: str) -> None:
-        self.isolate(name)
+        if name not in self._reconnectors:
+            others = [other for other in self._names if other != name]
+            links = [link for other in others for link in ((name, other), (other, name))]
+            self._reconnectors[name] = self.sever(links)
         self._sentences.append(f"{name} is cut off from the other servers.")
 
+    def _reconnect(self, name: str) -> None:
+        if reconnect := self._reconnectors.pop(name, None):
+            reconnect()
+            self._sentences.append(f"{name} is connected again.")
+
     def _repair_network(self) -> None:
-        self.heal_links()
+        while self._reconnectors:
+            self._reconnectors.popitem()[1]()
         self._sentences.append("The network is repaired.")
 
     def _reset_connection(self, name: str, other_name: str) -> None:
@@ -224,7 +302,7 @@ class Playground(SimulatedCluster):
         """Return all that the page draws as JSON, with what has happened since the last call."""
         violation = self._failure and self._failure.violation
         state = {
-            "seconds": self.now_us / SECOND,
+            "seconds": self._clock_us / SECOND,
             "nodes": [self._node_as_json(summary) for summary in self._system.node_summaries()],
             "cuts": self._cut_links,
             "messages": list(self._message_updates()),
@@ -238,17 +316,6 @@ class Playground(SimulatedCluster):
         self._terminal_output.clear()
         self._sentences.clear()
         return text
-
-    @property
-    def is_busy(self) -> bool:
-        """True while an election or a command is worth watching in slow motion."""
-        votes = ["vote" in flight.text.lower() for flight in self._flights.values()]
-        return any(votes) or any(terminal.is_busy for terminal in self._terminals.values())
-
-    @property
-    def has_failed(self) -> bool:
-        """True once a checker has stopped the run."""
-        return self._failure is not None
 
     def history_page(self) -> str | None:
         """Render the whole visit as the page of `leto-sim view`, with the violation if any."""
@@ -264,9 +331,13 @@ class Playground(SimulatedCluster):
         for change in self._history.changes[self._narrated_change_count :]:
             after = change.summary
             before = self._narrated_summaries.get(after.name, NodeSummary(after.name))
-            self._sentences += explain_change(before, after)
+            if after.name != self._leaving or after.is_up:  # a removed server exits by itself
+                self._sentences += explain_change(before, after)
             self._narrated_summaries[after.name] = after
         self._narrated_change_count = len(self._history.changes)
+        if self._leaving is not None and self._leaving not in self._names:
+            self._sentences.append(f"{self._leaving} has left the cluster.")
+            self._leaving = None
 
     def _node_as_json(self, summary: NodeSummary) -> Mapping[str, object]:
         """Describe a node, with the end of its log as `[index, term, label, is durable]`."""
@@ -281,6 +352,7 @@ class Playground(SimulatedCluster):
         return {
             "name": summary.name,
             "up": summary.is_up,
+            "isCutOff": summary.name in self._reconnectors,
             "role": summary.role,
             "term": summary.term,
             "votedFor": summary.voted_for,

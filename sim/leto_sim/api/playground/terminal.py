@@ -1,34 +1,45 @@
 """A terminal that behaves like redis-cli, for one server of the playground."""
 
-import shlex
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from leto.resp import (
     RESP2,
+    RESP3,
+    BigNumber,
+    Double,
     ErrorReply,
     MapReply,
+    Protocol,
     Push,
     Reply,
     Request,
     SetReply,
     Simple,
+    Verbatim,
     encode_reply,
     encode_request,
 )
+from leto.resp.inline import split_inline
 from leto_sim.lincheck.history import Json
 from leto_sim.systems.servers.clients.redis_client import CONNECTION_LOST, ClientRequest
 from leto_sim.world.time import MS
 
-_SLOW_MOTION_US: Final = 50 * MS  # how long a command is shown in slow motion
+_SLOW_MOTION_US: Final = 20 * MS  # how long a command is shown in slow motion
+_LONG_WAIT_US: Final = 500 * MS
+_WAITING: Final = "(waiting for the reply; Ctrl-C gives up)"
+_ESCAPES: Final = {
+    **{byte: f"\\x{byte:02x}" for byte in (*range(0x20), *range(0x7F, 0x100))},
+    **{ord(one): f"\\{name}" for one, name in zip('\\"\n\r\t\a\b', '\\"nrtab', strict=True)},
+}
 _HELP: Final = """Type Redis commands, for example:
   set greeting hello    get greeting    incr visits
   rpush jobs a b c      lrange jobs 0 -1
   role                  info raft
 Only the leader accepts writes. The arrow keys repeat a command."""
 _NO_SCRIPTS: Final = "(error) Scripts need Lua, which this page lacks. An installed Leto runs them."
-_SCRIPT_COMMANDS: Final = ("eval", "evalsha", "fcall", "function", "script")
+_SCRIPT_COMMANDS: Final = (b"eval", b"evalsha", b"fcall", b"function", b"script")
 
 
 class Terminal:
@@ -41,6 +52,8 @@ class Terminal:
         self._emit = emit
         self._queued: deque[Request] = deque()
         self._sent_us = 0
+        self._has_shown_wait = False
+        self._protocol: Protocol = RESP2
         self.pending_count = 0  # commands that have no reply yet
 
     def __call__(self) -> Sequence[ClientRequest]:
@@ -49,32 +62,46 @@ class Terminal:
             ClientRequest(request, self._reply_handler(request)) for request in self._queued
         ]
         if requests:
-            self._sent_us = self._now_us()
+            self._sent_us, self._has_shown_wait = self._now_us(), False
             self._queued.clear()
         return requests
 
     @property
     def is_busy(self) -> bool:
         """True shortly after sending an unanswered command; BLPOP, say, may wait for hours."""
-        was_just_sent = self._now_us() < self._sent_us + _SLOW_MOTION_US
-        return was_just_sent and self.pending_count > len(self._queued)
+        return self._is_waiting and self._now_us() < self._sent_us + _SLOW_MOTION_US
+
+    @property
+    def _is_waiting(self) -> bool:
+        return self.pending_count > len(self._queued)
+
+    def show_long_wait(self) -> None:
+        """Say once that a command is still unanswered, because the prompt remains visible."""
+        is_long = self._is_waiting and self._now_us() >= self._sent_us + _LONG_WAIT_US
+        if is_long and not self._has_shown_wait:
+            self._has_shown_wait = True
+            self.write(_WAITING)
+
+    def echo(self, line: str) -> None:
+        """Print a line that the visitor has typed."""
+        self._emit({"node": self._node, "line": line})
 
     def type(self, line: str) -> None:
         """Split a typed line into arguments, and queue it as a command."""
-        try:
-            args = shlex.split(line)
-        except ValueError:
+        args = split_inline(line.encode("utf-8", "replace"))
+        if args is None:
             self.write("Invalid argument(s)")
-            return
-        if not args:
-            return
-        if args[0].lower() == "help":
+        elif args and args[0].lower() == b"help":
             self.write(_HELP)
-        elif args[0].lower().removesuffix("_ro") in _SCRIPT_COMMANDS:
+        elif args and args[0].lower().removesuffix(b"_ro") in _SCRIPT_COMMANDS:
             self.write(_NO_SCRIPTS)
-        else:
+        elif args:
             self.pending_count += 1
-            self._queued.append(tuple([arg.encode() for arg in args]))
+            self._queued.append(args)
+
+    def connected(self, _address: str) -> None:
+        """Note that a new connection begins with RESP2."""
+        self._protocol = RESP2
 
     def on_push(self, push: Reply) -> None:
         """Print a push message, such as one from a subscribed channel."""
@@ -87,10 +114,13 @@ class Terminal:
             self.pending_count -= 1
             if reply is CONNECTION_LOST:
                 self.write("Error: Server closed the connection")
-            elif isinstance(reply, bytes) and request[0].upper() == b"INFO":
-                self.write(reply.decode("utf-8", "replace").replace("\r\n", "\n"), request)
-            else:
-                self.write(format_like_redis_cli(reply), request, encode_reply(reply, RESP2))
+                return
+            if request[0].upper() == b"HELLO" and not isinstance(reply, ErrorReply):
+                self._protocol = RESP3 if isinstance(reply, MapReply) else RESP2
+            received = encode_reply(reply, self._protocol)
+            if isinstance(reply, bytes) and request[0].upper() == b"INFO":
+                reply = Verbatim(reply)
+            self.write(format_like_redis_cli(reply), request, received)
 
         return on_reply
 
@@ -114,28 +144,39 @@ def format_like_redis_cli(reply: Reply, indent: str = "") -> str:
             return text
         case ErrorReply(message=message):
             return f"(error) {message}"
-        case None:
-            return "(nil)"
         case bool():
             return f"({str(reply).lower()})"
         case int():
             return f"(integer) {reply}"
+        case Double():
+            return f"(double) {encode_reply(reply, RESP3)[1:-2].decode()}"
+        case BigNumber(text=digits):
+            return f"(big number) {digits}"
         case bytes():
-            text = reply.decode("utf-8", "backslashreplace").replace("\\", "\\\\")
-            return '"' + text.replace('"', '\\"').replace("\r", "\\r").replace("\n", "\\n") + '"'
+            return f'"{reply.decode("latin-1").translate(_ESCAPES)}"'
+        case Verbatim():
+            return reply.text.decode("utf-8", "replace").replace("\r\n", "\n")
         case MapReply(pairs=pairs):
-            elements: Sequence[Reply] = [part for pair in pairs for part in pair]
-        case SetReply(members=members) | Push(members=members):
-            elements = members
+            return _format_elements(pairs, "#", indent) or "(empty hash)"
+        case SetReply(members=members):
+            return _format_elements([(one,) for one in members], "~", indent) or "(empty set)"
+        case Push(members=members):
+            return format_like_redis_cli(members, indent)
         case tuple():
-            elements = reply
-        case _:
-            return str(reply)
-    if not elements:
-        return "(empty array)"
+            return _format_elements([(one,) for one in reply], ")", indent) or "(empty array)"
+        case _:  # the parser returns no other types than these and the two nulls
+            return "(nil)"
+
+
+def _format_elements(elements: Sequence[Sequence[Reply]], mark: str, indent: str) -> str:
+    """Number the elements of an aggregate. Each is one value, or a key with its value."""
     width = len(str(len(elements)))
-    lines = [
-        f"{position:>{width}}) {format_like_redis_cli(element, indent + ' ' * (width + 2))}"
-        for position, element in enumerate(elements, 1)
-    ]
+    inner_indent = indent + " " * (width + 2)
+    lines = []
+    for position, (*keys, value) in enumerate(elements, 1):
+        text = format_like_redis_cli(value, inner_indent)
+        if keys:
+            gap = f"\n{inner_indent}" if "\n" in text else ""
+            text = f"{format_like_redis_cli(keys[0], inner_indent)} => {gap}{text}"
+        lines.append(f"{position:>{width}}{mark} {text}")
     return f"\n{indent}".join(lines)
