@@ -6,6 +6,7 @@ the schema of its *writer*, and a *reader* with another schema resolves the two 
 - `model` defines schemas and their stored form, and `reflection` derives one from a class.
 - `matching` decides which member of a type has become which, and `translation` rewrites plain data
   accordingly. `scalars` has the rules for the types without members, and `unions` the tags.
+- `renames` checks that a new version declares what `matching` takes for a rename.
 - `snapshots` translates the chunks of fields.
 - `history` holds the schemas that a node knows, and which one was derived from which.
   `record_edits` finds further edits for its warnings.

@@ -3,6 +3,9 @@
 Members correspond by name. A name that has vanished was *renamed* if a new name has its position
 and its type, or in an enum, its value. That rule compares consecutive versions only. Otherwise a
 field that is removed in one deploy would pass its data to one that a later deploy adds.
+
+Stored histories are read by this rule, so it never changes. A new version must confirm what the
+rule finds; see `renames`.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -13,8 +16,6 @@ import attrs
 
 from leto.replicated.schema.model import (
     ENUMS,
-    NONE,
-    RECORDS,
     UNIONS,
     Definition,
     Kind,
@@ -38,13 +39,11 @@ class Match:
     Attributes:
         targets: The reader's member for each name of the writer that has one.
         added: For each other name of the reader, the member as it was first defined.
-        unclear: For a name without a target, a new name that is not a rename but resembles one.
         returned: The names that one deploy has removed, and a later one has put back unchanged.
     """
 
     targets: dict[str, Member]
     added: dict[str, tuple[Schema, Member]]
-    unclear: dict[str, str]
     returned: list[str]
 
     def has_same_effect(self, other: "Match") -> bool:
@@ -59,14 +58,10 @@ def match_members(versions: Sequence[Version]) -> Match:
     written, read = versions[0].definition.by_name, versions[-1].definition.by_name
     sources = {name: name for name in written}  # the writer's name, by the current one
     added: dict[str, tuple[Schema, Member]] = {}
-    unclear: dict[str, str] = {}
     returned: list[str] = []
     for old, new in pairwise(versions):
         links = _link(old, new)
         fresh = [member for member in new.definition.members if member.name not in links.values()]
-        unclear |= _find_unclear(
-            old, new, {name: sources[name] for name in sources if name not in links}, fresh
-        )
         sources = {links[name]: source for name, source in sources.items() if name in links}
         added = {links[name]: origin for name, origin in added.items() if name in links}
         for member in fresh:
@@ -75,7 +70,7 @@ def match_members(versions: Sequence[Version]) -> Match:
                 returned.append(member.name)
             else:
                 added[member.name] = new.schema, member
-    return Match({source: read[name] for name, source in sources.items()}, added, unclear, returned)
+    return Match({source: read[name] for name, source in sources.items()}, added, returned)
 
 
 def rename_command(name: str, renamed_fields: Iterable[tuple[str, str]]) -> str:
@@ -145,28 +140,3 @@ def _is_same_type(old: Schema, member: Member, new: Schema, candidate: Member) -
     if format_shape(member.shape) == format_shape(candidate.shape):
         return True
     return old.fingerprint(member.shape) == new.fingerprint(candidate.shape)
-
-
-def _find_unclear(
-    old: Version, new: Version, vanished: dict[str, str], fresh: list[Member]
-) -> dict[str, str]:
-    """Pair the writer's names of a record's `vanished` fields with new fields of a similar type."""
-    if old.definition.kind not in (*RECORDS, Kind.COMMAND):
-        return {}
-    return {
-        source: candidate.name
-        for name, source in vanished.items()
-        for candidate in fresh
-        if _kinds_of(old.schema, old.definition.by_name[name]) & _kinds_of(new.schema, candidate)
-    }
-
-
-def _kinds_of(schema: Schema, member: Member) -> set[str]:
-    """Return the rough kinds of a member's values, which small edits of its type do not change."""
-    shapes = [alternative.shape for alternative in schema.alternatives(member.shape).members]
-    kinds = {
-        shape[1] if shape[0] == "scalar" else schema.kind_of(shape)
-        for shape in shapes
-        if shape != NONE
-    }
-    return {"int" if kind in ("float", "Decimal") else kind for kind in kinds}
