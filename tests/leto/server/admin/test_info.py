@@ -1,11 +1,13 @@
 """INFO and ROLE."""
 
 import re
+from unittest import mock
 
 import attrs
 import pytest
 
 from leto.resp import OK
+from leto.server.admin import info
 from leto.server.node_info import NodeInfo, parse_info
 
 
@@ -171,3 +173,38 @@ def test_a_name_with_a_comma_is_reported_completely(world):
 
 def test_waiting_for_replicas_counts_as_blocking(world):
     assert {b"wait", b"waitaof"} <= set(world.client(world.founded()).execute("ACL CAT blocking"))
+
+
+@pytest.mark.plain
+def test_a_rush_of_clients_builds_one_reply(world, monkeypatch):
+    node = world.founded()
+    clients = [world.client(node) for _ in range(20)]
+    build = mock.Mock(wraps=info._SECTIONS["Clients"])
+    monkeypatch.setitem(info._SECTIONS, "Clients", build)
+
+    node.receive_together(dict.fromkeys(clients, b"INFO\r\n"))
+    world.settle()
+
+    assert 1 == build.call_count
+    for client in clients:
+        (reply,) = client.received()
+        assert b"connected_clients:20\r\n" in reply
+        assert b"blocked_clients:0\r\n" in reply
+
+
+def test_a_shared_reply_keeps_its_place_among_each_clients_requests(world):
+    node = world.founded()
+    writer, other = world.client(node), world.client(node)
+
+    node.receive_together(
+        {
+            writer: b"INFO keyspace\r\nSET a 1\r\nINFO keyspace\r\nDEL a\r\n",
+            other: b"INFO keyspace\r\nINFO cluster\r\nPING\r\n",
+        }
+    )
+    world.run(100)
+
+    before, _, after, deleted = writer.received()
+    assert (False, True, 1) == (b"db0:keys=1" in before, b"db0:keys=1" in after, deleted)
+    keyspace, cluster, pong = other.received()
+    assert (before, b"# Cluster", "PONG") == (keyspace, cluster.split(b"\r\n")[0], pong.text)
