@@ -18,7 +18,7 @@ import pytest
 from leto.resp import OK, ErrorReply
 from leto_adapters.processes import NodeProcess, wait_until
 from tests.support.real_nodes import free_ports
-from tests.support.releases import RELEASE_0_10, unpack
+from tests.support.releases import PREVIOUS_RELEASE, unpack
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 
@@ -246,7 +246,7 @@ def test_a_lost_shard(new_site):
     site.assert_is_serving()
 
 
-@pytest.mark.parametrize("release", [None, RELEASE_0_10], ids=["this release", "0.10.0"])
+@pytest.mark.parametrize("release", [None, PREVIOUS_RELEASE], ids=["this release", "the previous one"])
 def test_a_lost_shard_whose_survivors_have_just_restarted(new_site, monkeypatch, release):
     site = new_site(["a1", "a2"], ["b1"])
     keys = list(site.writer.acknowledged)

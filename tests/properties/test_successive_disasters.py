@@ -276,6 +276,7 @@ def is_named(index, losses):
 def test_no_write_is_lost_unannounced_and_none_returns(tmp_path, monkeypatch, seed):
     if seed % 4 == 3:
         monkeypatch.setattr("leto.kv.KeyValueMachine.newest_level", 8)  # which records nothing
+        monkeypatch.setattr("leto.kv.KeyValueMachine.oldest_served_level", 8)
     with closing(Story(tmp_path.resolve(), seed)) as story:
         rng = story.rng
         events = [story.elect, story.jump_clocks, story.split, story.cancel_split]

@@ -71,7 +71,7 @@ class Force:
     survivor: Place
     lost_names: tuple[str, ...]
     accepts_loss: bool  # a damaged node may have newer entries, which are of no use
-    replaced: HistoryEnds = ()  # empty if the survivor's release records none
+    replaced: HistoryEnds
 
 
 @attrs.frozen

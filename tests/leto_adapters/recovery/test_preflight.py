@@ -53,7 +53,7 @@ def test_the_plan_names_a_node_that_would_not_find_its_cluster_again(new_site):
     machine.settings = attrs.evolve(machine.settings, join=None)
     site.start(machine)
 
-    (note,) = site.plan("--before", pass_moment(site))["notes"]
+    _single_copy, note = site.plan("--before", pass_moment(site))["notes"]
 
     assert note.startswith("id3 has started without 127.0.0.1:1379 in -join")
 
