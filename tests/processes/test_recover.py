@@ -246,7 +246,9 @@ def test_a_lost_shard(new_site):
     site.assert_is_serving()
 
 
-@pytest.mark.parametrize("release", [None, PREVIOUS_RELEASE], ids=["this release", "the previous one"])
+@pytest.mark.parametrize(
+    "release", [None, PREVIOUS_RELEASE], ids=["this release", "the previous one"]
+)
 def test_a_lost_shard_whose_survivors_have_just_restarted(new_site, monkeypatch, release):
     site = new_site(["a1", "a2"], ["b1"])
     keys = list(site.writer.acknowledged)
