@@ -38,4 +38,4 @@ def test_each_attempt_uses_the_given_slot_or_the_one_that_first_halved_the_data(
         with pytest.raises(RetryLater):
             split.run_next_step()
 
-    assert 2 * [("RAFT", "DIVIDE", used_slot, "b")] == requests
+    assert 2 * [("RAFT", "SPLIT", used_slot, "b")] == requests
