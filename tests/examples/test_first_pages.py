@@ -170,6 +170,12 @@ def test_the_readme_shows_the_repair_of_the_retry(terminals):
     assert "1 passed" in terminals.run("pytest test_retry.py")
 
 
+def test_the_readmes_test_with_hypothesis_passes(terminals):
+    save_example(terminals, "test_failover.py")
+
+    assert "1 passed" in terminals.run("pytest test_failover.py")
+
+
 def test_the_readme_shows_how_check_class_finds_the_same_race(terminals):
     save_example(terminals, "test_stock.py")
     [call] = re.findall(r"`(check_class\(.*?\))`", README)
