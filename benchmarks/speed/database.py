@@ -1,8 +1,8 @@
 """Compare the replicated database on three hosts with a local SQLite file, in the same run.
 
-The local file is in WAL mode, and syncs every commit. Reads are `get()` calls of Django's ORM in
-one request; their figure is processor time, and leaves out the request's one read barrier. Each
-write is a transaction that reads a row and updates it.
+The local file is in WAL mode, and syncs every commit. Reads are `get()` calls of Django's ORM, each
+with its read barrier; their figure is the application's processor time, without that of the nodes.
+Each write is a transaction that reads a row and updates it.
 """
 
 import sqlite3
@@ -74,7 +74,6 @@ def measure_reads(directory: Path, local_file: Path) -> tuple[float, float, floa
     """
     import django  # noqa: PLC0415 - only this process needs it
     from django.conf import settings  # noqa: PLC0415
-    from django.core.signals import request_started  # noqa: PLC0415
     from django.db import connections, models  # noqa: PLC0415
 
     settings.configure(
@@ -92,7 +91,6 @@ def measure_reads(directory: Path, local_file: Path) -> tuple[float, float, floa
             app_label, db_table = "shop", "items"
 
     def measure(alias: str) -> float:
-        request_started.send(None)
         Item.objects.using(alias).get(id=1)
         started_at = time.thread_time()
         for number in range(READS_PER_ROUND):
@@ -102,7 +100,6 @@ def measure_reads(directory: Path, local_file: Path) -> tuple[float, float, floa
     def measure_request(alias: str) -> float:
         started_at = time.thread_time()
         connections[alias].close()
-        request_started.send(None)
         for number in range(READS_PER_NEW_CONNECTION):
             Item.objects.using(alias).get(id=1 + number * 7919 % ROW_COUNT)
         return time.thread_time() - started_at

@@ -115,8 +115,6 @@ def reads(target: str, sql: str, has_busy_thread: bool) -> tuple[float, int]:  #
     is_computing, durations = threading.Event(), []
     threading.Thread(target=_compute, args=[is_computing], daemon=True).start()
     with closing(_open(target)) as db, closing(_open(target)) as writer:
-        if hasattr(db, "share_read_barrier"):  # as within a request
-            db.share_read_barrier()
         for _ in range(_READ_ROUNDS):
             _commit(writer, None)  # this empties SQLite's cache
             if has_busy_thread:
