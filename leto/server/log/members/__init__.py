@@ -6,8 +6,8 @@ Suggested reading order: `membership` (JOIN, LEAVE and other changes on the lead
 `remaining_quorum` (which changes must wait), `address_changes` (members that have moved),
 `own_membership` (this node's own status), `joiner`
 (how a blank node joins, using `probe`), `bootstrap` (which of several blank nodes creates the
-cluster), `discovery` (how a member finds peers that have moved), `hint_search` (how it finds them
-while DNS is outdated), `cluster_mismatch` (a second cluster created by accident), `split_brain` (a
-second one created by a forced recovery), and `exclusion` (how the nodes that such a recovery has
-left out remember it).
+cluster), `founding` (how that node waits for a second voter), `discovery` (how a member finds peers
+that have moved), `hint_search` (how it finds them while DNS is outdated), `cluster_mismatch` (a
+second cluster created by accident), `split_brain` (a second one created by a forced recovery), and
+`exclusion` (how the nodes that such a recovery has left out remember it).
 """
