@@ -220,6 +220,45 @@ def test_an_update_under_a_lock_is_not_lost_to_a_client_that_watches_the_lock(se
     assert b"5" == client("GET {lock}stock")
 
 
+UNDONE_CHANGES = {  # of a lock that is free, or else has the value A
+    "delete": ([], ["SET {k}lock 1", "DEL {k}lock"]),
+    "same-value": (["SET {k}lock A"], ["SET {k}lock B", "SET {k}lock A"]),
+    "rename": (["SET {k}lock A"], ["RENAME {k}lock {k}away", "RENAME {k}away {k}lock"]),
+    "script": (
+        [],
+        [("EVAL", "redis.call('SADD', KEYS[1], 1) redis.call('DEL', KEYS[1])", 1, "{k}lock")],
+    ),
+}
+
+
+@pytest.mark.parametrize("setup, change", UNDONE_CHANGES.values(), ids=UNDONE_CHANGES)
+def test_no_update_is_lost_while_clients_watch_a_lock_that_changes_back(servers, setup, change):
+    """Each client increments a counter in turn under WATCH, and beside a change of the lock."""
+    servers.connect().pipeline("SET {k}count 0", *setup)
+
+    def increment(client, _number):
+        increments = 0
+        for _ in range(10):
+            client.pipeline("MULTI", *change, "INCR {k}count", "EXEC")
+            _, count = client.pipeline("WATCH {k}lock", "GET {k}count")
+            update = ("MULTI", *change, f"SET {{k}}count {int(count) + 1}", "EXEC")
+            increments += 1 + isinstance(client.pipeline(*update)[-1], tuple)
+        return increments
+
+    increments = sum(servers.run_clients(increment, 3))
+
+    assert increments == int(servers.connect()("GET {k}count"))
+
+
+def test_contention_for_other_keys_aborts_no_transaction(servers):
+    def update(client, number):
+        client(f"SET {{k}}own{number} 0")
+        commands = (f"WATCH {{k}}own{number}", "MULTI", f"INCR {{k}}own{number}", "INCR {k}all")
+        return [client.pipeline(*commands, "EXEC")[-1] for _ in range(5)]
+
+    assert None not in chain.from_iterable(servers.run_clients(update))
+
+
 # Subscriptions.
 
 

@@ -8,7 +8,8 @@ Reading order:
   `transactions` (MULTI and EXEC), `blocked_clients` (BLPOP and similar commands), `tracking`
   (client-side caching), `large_writes` and `leader_proxy` (used while this node's disk is full).
   `pop_fairness`, `put_back` and `stream_readers` help `blocked_clients`, and `subscription_queue`
-  orders SUBSCRIBE and UNSUBSCRIBE among the messages. `watch_reads` helps `transactions`.
+  orders SUBSCRIBE and UNSUBSCRIBE among the messages. `watch_reads` and `watch_handover` help
+  `transactions`.
 - `interceptors` implements CLIENT PAUSE and MONITOR, and `client_command` adds subcommands to
   CLIENT. `slowlog`, `latencies` and `slowlog_command` implement SLOWLOG and LATENCY.
   `request_names` names a slow request for the log and the health checks.
