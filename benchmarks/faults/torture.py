@@ -58,6 +58,7 @@ class Machine:
         command = [*leto_command(self.leto), "-id", self.name]
         command += ["-raftdir", str(self.host.directory / "data"), "-join", targets]
         command += ["-advertise", self.host.address, "-diskreserve", "32mb"]
+        command += ["-protected-mode", "no", "-writes", "refuse"]  # the clients find the leader
         log = self.scratch / f"{self.name}.log"
         self.program = Program(name=self.name, command=self.host.inside(command), log=log)
         self.program.start()

@@ -137,6 +137,21 @@ def test_a_node_exits_if_only_its_stored_members_are_on_the_network(world):
     )
 
 
+@pytest.mark.plain
+def test_a_new_node_that_is_denied_asks_for_the_secret_and_keeps_trying(world, monkeypatch):
+    first = world.founded(1, protected_mode=True, secret="s")
+    protection = first.server.status.protection
+    monkeypatch.setattr(protection, "admits_anonymous_client_at", lambda _address: False)
+    joiner = world.machine(2, join=1)
+
+    joiner.start()
+    world.run(1_000)
+
+    assert joiner.stop is None
+    (log,) = logged(joiner, "cannot join yet, trying again")
+    assert dict(log.fields)["reason"].endswith("start every node with the same -secret")
+
+
 def test_an_empty_secret_is_never_accepted():
     assert ("s", "t") == Settings(name="a", secret="s", also_secrets=("", "t")).secrets
 
