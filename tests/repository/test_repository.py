@@ -191,7 +191,6 @@ def leads_somewhere(page, link):
     if not anchor or not target.exists():
         return target.exists()
     headings = re.findall(r"^#+ (.*)", target.read_text(), re.MULTILINE)
-    headings += re.findall(r'<a id="(.+?)">', target.read_text())  # those of moved sections
     return anchor in {re.sub(r"[^\w -]", "", text).lower().replace(" ", "-") for text in headings}
 
 
