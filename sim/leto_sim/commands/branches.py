@@ -102,7 +102,7 @@ class _WalkProgress:
             result = level.create_run(scenario, traced=seed % _SEEDS_PER_TRACED_RUN == 0).run()
             if result.violation is not None:
                 replay_command = f"leto-sim replay {seed} --level {self.name}"
-                print(f"VIOLATED: {result.violation.title}: {replay_command}", flush=True)
+                print(f"VIOLATED: {result.violation.property_name}: {replay_command}", flush=True)
         self.used_s += elapsed_s
 
 

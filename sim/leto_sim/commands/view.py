@@ -36,5 +36,5 @@ def run(arguments: Namespace) -> int:
     if result.violation is None:
         print(shared.describe_success(saved, result))
         return 0
-    print(f"VIOLATED: {result.violation.title}; the page opens at the violation")
+    print(f"VIOLATED: {result.violation.property_name}; the page opens at the violation")
     return 1

@@ -4,9 +4,8 @@ Removing a write can create a violation that was not there. So as long as an ope
 writes that it may have observed (`Model.found`) are kept too.
 """
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import wraps
-from typing import Final, Generic, TypeVar, cast
+from collections.abc import Iterator, Sequence
+from typing import Final, Generic
 
 import attrs
 
@@ -17,7 +16,6 @@ from leto_sim.lincheck.model import (
     Operation,
     ResultT,
     Verdict,
-    adapt_to_state_lists,
 )
 from leto_sim.lincheck.search import Search
 
@@ -42,27 +40,6 @@ class Witness(Generic[CommandT, ResultT]):
     left_out: int
 
 
-_FunctionT = TypeVar("_FunctionT", bound=Callable[..., object])
-
-
-def _keyword_aliases(**new_names: str) -> Callable[[_FunctionT], _FunctionT]:
-    """Return a decorator that accepts old keyword names, given as `old="new"`."""
-
-    def decorate(function: _FunctionT) -> _FunctionT:
-        @wraps(function)
-        def call(*arguments: object, **keywords: object) -> object:
-            return function(
-                *arguments,
-                **{new_names.get(keyword, keyword): keywords[keyword] for keyword in keywords},
-            )
-
-        vars(call)["also_named"] = new_names
-        return cast("_FunctionT", call)
-
-    return decorate
-
-
-@_keyword_aliases(history="operations")
 def find_witness(
     operations: Sequence[Operation[CommandT, ResultT]], model: Model[CommandT, ResultT]
 ) -> Witness[CommandT, ResultT]:
@@ -78,7 +55,6 @@ def find_witness(
     Returns:
         The witness. It need not be minimal, because the number of trials is limited.
     """
-    model = adapt_to_state_lists(model, operations)
     operations = sorted(operations, key=lambda operation: operation.invoked)
     writers = [_possible_writers(operation, operations, model) for operation in operations]
     kept: Sequence[int] = range(len(operations))
@@ -135,7 +111,6 @@ def _with_writers(indexes: Sequence[int], writers: Sequence[Sequence[int]]) -> S
     return sorted(needed)
 
 
-@_keyword_aliases(wording="dialect")
 def timeline(
     witness: Witness[CommandT, ResultT],
     dialect: OperationEncoder[CommandT, ResultT],

@@ -136,7 +136,7 @@ def _format_summary(result: RunResult) -> Iterable[str]:
 def _format_violation(violation: Violation, columns: int) -> Sequence[str]:
     """Return a violation's title, its explanation, the faults before it, and its evidence."""
     node_suffix = f", on {violation.node}" if violation.node is not None else ""
-    title = f"VIOLATED: {violation.title} (event {violation.event}{node_suffix})"
+    title = f"VIOLATED: {violation.property_name} (event {violation.event}{node_suffix})"
     wrap_text = partial(wrap, width=columns - 2, placeholder=" …")
     lines = (
         *wrap_text(violation.explanation, max_lines=_EXPLANATION_LINES_MAX),

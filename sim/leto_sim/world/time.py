@@ -204,7 +204,7 @@ def format_duration(us: Micros) -> str:
 
 def is_hang(result: RunResult) -> bool:
     """Return whether a run has reached the time limit, so that repeating it takes many seconds."""
-    return result.violation is not None and result.violation.title == TIME_ADVANCES
+    return result.violation is not None and result.violation.property_name == TIME_ADVANCES
 
 
 def _describe_frame(frame: FrameType) -> str:

@@ -58,8 +58,6 @@ def build_document(
     moments = recording.moments
     evidence = Evidence() if result.violation is None else result.violation.evidence
     summary = result.as_json()
-    if result.violation is not None:
-        cast("dict[str, Json]", summary["violation"])["property"] = result.violation.title
     machine_lines = () if result.violation is None else current_run.describe_machines()
     operations = sorted(current_run.operations(), key=lambda item: (item.invoked_us, item.position))
     names = list(dict.fromkeys(change.summary.name for change in recording.changes))
