@@ -1,7 +1,7 @@
 """The time that a sender puts before a call, so that `now_ms` follows the virtual time.
 
 A stamp is absolute, so a lost call loses no time, and concurrent calls add none. As in a real
-cluster, `now_ms` never goes back, and it stands still between calls.
+cluster, `now_ms` never goes back.
 """
 
 import re
