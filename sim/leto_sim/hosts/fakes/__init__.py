@@ -6,7 +6,7 @@ otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files
 directories, `permissions` checks the modes of files, `unhandled` reports the exceptions that Python
 would only print, and `unsupported` rejects what cannot be simulated. `fake` has the wrappers, and
 `patching` puts them in place. `statements` makes each SQL statement a point, and `file_objects`
-does that for the methods of files.
+does that for the methods of files. `older_files` keeps a search from changing real files.
 """
 
 import gc
@@ -27,6 +27,7 @@ from leto_sim.hosts.fakes import (
     imports,
     logs,
     machine,
+    older_files,
     paths,
     sockets,
     sqlite,
@@ -76,6 +77,8 @@ def _audit(
     """Handle the audit events of simulated programs. They reveal calls that have no fake."""
     if is_finalizing():  # a default argument, because Python clears the globals when it exits
         return
+    if event in paths.EVENTS:
+        older_files.before_event(event, arguments)
     if (event in unsupported.REJECTED_EVENTS or event in paths.EVENTS) and (
         process := current_process()
     ):
@@ -89,12 +92,17 @@ def _audit(
         on_symbol_loaded(process.kernel, arguments[1])
 
 
+def watch_audit_events() -> None:
+    """Handle audit events from now on, because an audit hook cannot be removed."""
+    if not _Installed.is_auditing:
+        _Installed.is_auditing = True
+        sys.addaudithook(_audit)
+
+
 @contextmanager
 def install_fakes() -> Generator[None]:
     """Replace the real functions with fakes in all loaded code, for the duration of the block."""
-    if not _Installed.is_auditing:  # an audit hook cannot be removed
-        _Installed.is_auditing = True
-        sys.addaudithook(_audit)
+    watch_audit_events()
     if _Installed.is_active:  # a nested call
         yield
         return

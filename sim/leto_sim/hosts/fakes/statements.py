@@ -8,6 +8,7 @@ from types import FrameType
 from typing import Any, Final
 
 from leto_sim.hosts.current import outside
+from leto_sim.hosts.fakes import older_files
 from leto_sim.hosts.fakes.fake import Fake, Function, fake_method
 from leto_sim.hosts.frames import module_of, package_of, system_caller
 from leto_sim.hosts.isolation.marshalling import is_user_module
@@ -19,6 +20,7 @@ _METHOD_NAMES: Final = {"Connection": (*_EXECUTE, "__exit__", "commit"), "Cursor
 
 
 def _run_statement(process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
+    older_files.before_statement(arguments[0])
     sql = arguments[1] if len(arguments) > 1 and isinstance(arguments[1], str) else "commit"
     verb = "".join(sql.split(maxsplit=1)[:1]).upper()
     if (frame := _responsible_frame()) is not None:
