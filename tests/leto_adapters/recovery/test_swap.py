@@ -25,12 +25,15 @@ def contents(directory):
 
 def test_files_that_are_not_a_nodes_stay_where_they_are(tmp_path):
     fill(tmp_path, "old")
-    (tmp_path / "notes.txt").write_text("mine")
+    (tmp_path / "damaged-goods.csv").write_text("mine")
+    (tmp_path / f"damaged-{NAMES[1]}").write_text("the node's")
 
     set_aside = swap.swap(tmp_path)
 
     assert ["old"] * 3 == contents(set_aside)
-    assert {"LOCK", "notes.txt", "set-aside-1"} == {path.name for path in tmp_path.iterdir()}
+    assert {"LOCK", "damaged-goods.csv", "set-aside-1"} == {
+        path.name for path in tmp_path.iterdir()
+    }
 
 
 def test_the_directory_of_a_running_node_is_refused(tmp_path):
