@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Sequence
 from typing import Final
 
+from leto_adapters.cluster_client.info import ALL_SLOTS
 from leto_adapters.cluster_client.leaders import (
     Leader,
     LeaderFinder,
@@ -59,10 +60,9 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
         if not new_node_leaders:
             raise
         names = ", ".join(sorted(new_node_leaders[0].members))
-        print(
-            f"{old_name} is not a member any more. Slots {new_node_leaders[0].slots} are served by"
-            f" {names}"
-        )
+        slots = new_node_leaders[0].slots
+        served = "The members are" if slots == ALL_SLOTS else f"Slots {slots} are served by"
+        print(f"{old_name} is not a member any more. {served} {names}")
         return
     if new_name not in leader.members:
         if any(new_name in shard_leader.members for shard_leader in leaders.find_all()):

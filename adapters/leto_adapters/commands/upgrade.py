@@ -38,7 +38,8 @@ def _upgrade(options: Namespace) -> int:
     leaders = LeaderFinder(options.address, credentials)
     for report in reports:
         retry_until_done(partial(_upgrade_shard, leaders, report.cluster))
-        print(f"slots {report.slots}: all features of {next(iter(names_by_version))} are enabled")
+        shard = f"slots {report.slots}: " if len(reports) > 1 else ""
+        print(f"{shard}all features of {next(iter(names_by_version))} are enabled")
     return 0
 
 

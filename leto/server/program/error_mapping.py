@@ -16,6 +16,11 @@ from leto.server.program.failures import (
 )
 
 _UNKNOWN_PREFIX: Final = "UNKNOWN "
+# The server's own texts tell its clients to delete keys.
+_FULL_DISKS: Final = {
+    errors.DISK_FULL.message: "MISCONF the leader's disk is full, not applied: make room there",
+    errors.DISKS_FULL.message: "MISCONF too many disks are full, not applied: make room there",
+}
 
 
 def error_from_outcome(outcome: Outcome, leader_address: str | None) -> NotDone:
@@ -31,7 +36,7 @@ def error_from_outcome(outcome: Outcome, leader_address: str | None) -> NotDone:
 
 def error_from_reply(error: ErrorReply) -> NotDone:
     """Convert an error reply from the log into the matching exception."""
-    text = error.message
+    text = _FULL_DISKS.get(error.message, error.message)
     leader = errors.parse_leader_address(error)
     if leader is not None or error == errors.NO_LEADER:
         return NotLeader(leader)

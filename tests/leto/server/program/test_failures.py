@@ -24,7 +24,10 @@ def told(failure):
         (errors.CHANGE_UNKNOWN, Unknown(errors.CHANGE_UNKNOWN.message)),
         (errors.not_leader("h:1"), NotLeader("h:1")),
         (errors.NO_LEADER, NotLeader(None)),
-        (errors.DISK_FULL, Refused(errors.DISK_FULL.message)),
+        (
+            errors.DISK_FULL,
+            Refused("MISCONF the leader's disk is full, not applied: make room there"),
+        ),
         (ErrorReply("ERR no"), Refused("ERR no")),
     ],
 )
