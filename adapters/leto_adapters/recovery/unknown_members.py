@@ -67,11 +67,10 @@ def find_unknown_addresses(shards: Sequence[Shard], observations: Observations) 
     known = {address for node in nodes for address in (node.address, node.advertised_address)}
     addresses = observations.silent.keys() - known - observations.own_addresses
 
-    names = {node.name for node in nodes}
-    if observations.own_addresses:
-        names -= observations.local_directories.keys()
-    else:
-        names |= observations.local_directories.keys()
+    # Each silent node without a known address explains one. That includes this host's nodes, unless
+    # their addresses have been left out above.
+    names, local_names = {node.name for node in nodes}, set(observations.local_directories)
+    names = names - local_names if observations.own_addresses else names | local_names
     names -= {node.name for node in nodes if node.address}
     names -= {node.name for node in observations.running}
     return sorted(addresses) if len(addresses) > len(names) else []
