@@ -14,7 +14,7 @@ The package is independent of the rest of Leto. Its modules, in reading order:
 
 from leto_sim.lincheck.files import HistoryFile, read_file
 from leto_sim.lincheck.history import HistoryError, read_history, write_history
-from leto_sim.lincheck.model import IMPOSSIBLE, Found, Impossible, Model, Operation, Verdict
+from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation, Verdict
 from leto_sim.lincheck.register import CompareAndSet, Read, Register, RegisterDialect, WriteValue
 from leto_sim.lincheck.search import Finding, check_history
 from leto_sim.lincheck.strings import ErrorReply, KeyCommand, KeyDialect, SetOption, StringKey, Verb
@@ -25,7 +25,6 @@ __all__ = [
     "CompareAndSet",
     "ErrorReply",
     "Finding",
-    "Found",
     "HistoryError",
     "HistoryFile",
     "Impossible",

@@ -32,7 +32,6 @@ from leto_sim.lincheck.model import (
     ResultT,
     States,
     Verdict,
-    adapt_to_state_lists,
 )
 
 STEPS_PER_TURN = 2_000
@@ -115,7 +114,7 @@ class Search(Generic[CommandT, ResultT]):
         """
         self.steps = 0
         self.operations = model.relevant(history)
-        self._model = adapt_to_state_lists(model, history)
+        self._model = model
         self._shortcut_verdict = model.decide(self.operations) if may_decide else None
         # The valid partial order that has placed the most completed operations so far.
         self.longest_order: Sequence[Operation[CommandT, ResultT]] = []
@@ -177,8 +176,6 @@ class Search(Generic[CommandT, ResultT]):
     def _find_earlier_equivalents(self) -> Sequence[int]:
         """Return for each operation a bit mask of the one that rule 4 places before it, or 0."""
         masks = [0] * len(self.operations)
-        if not hasattr(self._model, "effect_key"):
-            return masks  # a model may implement the protocol of 0.2 without inheriting from it
         latest_masks: dict[Hashable, int] = {}
         for index, operation in sorted(
             enumerate(self.operations), key=lambda pair: pair[1].invoked
