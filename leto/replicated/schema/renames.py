@@ -10,6 +10,7 @@ A name is written as `field`, `Class.member`, `command.parameter`, or `Class` in
 
 from collections.abc import Iterator, Mapping
 from itertools import product
+from typing import Final
 
 from leto.replicated.machine import Machine, walk_machines
 from leto.replicated.schema.matching import (
@@ -34,6 +35,8 @@ from leto.replicated.schema.model import (
 )
 from leto.replicated.schema.translation import Translator, element_shapes
 
+_LOCK_FIELDS: Final = ("._leases", "._tokens")  # they come and go with every nested machine
+
 
 def declared_renames(machine: Machine) -> dict[str, str]:
     """Return the renames of a machine, and those of its nested machines with their paths."""
@@ -49,8 +52,8 @@ def declared_renames(machine: Machine) -> dict[str, str]:
 def find_unclear_edit(old: Schema, new: Schema, declared: Mapping[str, str]) -> str | None:
     """Return why `new` cannot follow `old` without a guess, and what to do; or None if it can."""
     search = _Search(old, new, declared)
-    if not search.guesses:
-        return next(iter(search.problems), None)
+    if search.failures or not search.guesses:
+        return next(iter(search.failures + search.replacements), None)
     edits = "; ".join(f"{gone} is gone, and {added} is new" for gone, added in search.guesses)
     line = ", ".join(f'"{gone}": "{added}"' for gone, added in search.guesses)
     return (
@@ -64,12 +67,14 @@ class _Search:
 
     Attributes:
         guesses: The old and new name of each rename that is not declared.
-        problems: The other edits that would drop data which the program may mean to keep.
+        failures: A message for each declared rename that would not keep its data.
+        replacements: A message for each removed field that resembles a new one.
     """
 
     def __init__(self, old: Schema, new: Schema, declared: Mapping[str, str]) -> None:
         self.guesses: dict[tuple[str, str], None] = {}
-        self.problems: list[str] = []
+        self.failures: list[str] = []
+        self.replacements: list[str] = []
         self._old, self._new, self._declared = old, new, declared
         self._translator = Translator([old, new])
         self._visited: set[tuple[Shape, Shape]] = set()
@@ -104,8 +109,9 @@ class _Search:
             return  # no value is dropped, or pydantic's validators get the old ones
         vanished = [each for each in old.definition.members if each.name not in match.targets]
         for member, (_, added) in product(vanished, match.added.values()):
-            if _kinds_of(self._old, member) & _kinds_of(self._new, added):
-                self.problems.append(
+            is_of_locks = member.name.endswith(_LOCK_FIELDS) or added.name.endswith(_LOCK_FIELDS)
+            if not is_of_locks and _kinds_of(self._old, member) & _kinds_of(self._new, added):
+                self.replacements.append(
                     f"{_prefix_of(written)}{member.name} is gone, and {_prefix_of(read)}{added.name}"
                     " is new. To rename it, keep its position and type, and declare it in renamed=."
                     " Otherwise, remove the old name in one deploy, and add the new one in the next"
@@ -151,21 +157,23 @@ class _Search:
         old_names = {prefix + name for name in old.definition.by_name}
         new_names = {new_prefix + name for name in new.definition.by_name}
         for member in old.definition.members:
-            gone, target = prefix + member.name, match.targets.get(member.name)
-            actual = None if target is None else new_prefix + target.name
-            declared = self._declared_name(gone, is_field=is_machine)
-            if target is not None:
+            gone, actual = prefix + member.name, None
+            if (target := match.targets.get(member.name)) is not None:
+                actual = new_prefix + target.name
                 self._visit(member.shape, target.shape)
-            if actual is None or target is None or target.name == member.name:
+            declared = self._declared_name(gone, is_field=is_machine)
+            if declared == actual:
+                continue
+            if actual == new_prefix + member.name:
                 # A declaration may be left over from an earlier deploy, and its name in use again.
-                is_left_over = actual is not None and declared not in new_names - old_names
                 is_swap = declared in old_names and self._declared.get(declared or "") == gone
-                if declared is not None and (is_swap or not is_left_over):
-                    self.problems.append(_describe_failed_rename(gone, declared, old))
-            elif actual != declared and actual not in correct_command_path(gone, pairs):
-                self.guesses[
-                    _without_common_end(gone, actual) if is_machine else (gone, actual)
-                ] = None
+                if is_swap or declared in new_names - old_names:
+                    self.failures.append(_describe_failed_rename(gone, declared, old))
+            elif actual is None or declared in new_names:
+                self.failures.append(_describe_failed_rename(gone, declared, old))
+            elif actual not in correct_command_path(gone, pairs):
+                guess = _without_common_end(gone, actual) if is_machine else (gone, actual)
+                self.guesses[guess] = None
         return match
 
     def _declared_name(self, name: str, *, is_field: bool) -> str | None:
@@ -178,7 +186,7 @@ class _Search:
         return None
 
 
-def _describe_failed_rename(gone: str, declared: str, old: Version) -> str:
+def _describe_failed_rename(gone: str, declared: str | None, old: Version) -> str:
     kept = "position and type"
     if old.definition.kind in ENUMS:
         kept = "value"

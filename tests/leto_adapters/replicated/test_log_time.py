@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from leto_adapters.replicated import Machine, NodeStopped, NotDone, command, log_time, replicate
+from leto_sim import SimulatedCluster
 from leto_sim.hosts import HostWorld
 from tests.support.real_nodes import free_ports
 
@@ -105,3 +106,13 @@ def test_a_block_that_retries_at_once_ends_when_its_node_stops(attempt):
     HostWorld(1, stalls=False, long_delays=False).run(fail_disk)
 
     assert {"stopped"} == endings
+
+
+def test_a_simulated_query_sees_time_pass_and_changes_no_time_of_a_command():
+    cluster = SimulatedCluster(Timer)
+    began_ms = cluster.client().set(2_000).result()
+
+    cluster.run_for(5_000_000)
+
+    assert -3_500 < cluster.query(Timer, Timer.left_ms) <= -3_000
+    assert {began_ms} == {node.machine.now_ms for node in cluster.nodes}
