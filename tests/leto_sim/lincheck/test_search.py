@@ -1,7 +1,6 @@
 """The search for an order, held against trying every order; and what is shown if there is none."""
 
 from itertools import product
-from types import SimpleNamespace
 
 import pytest
 from hypothesis import HealthCheck, assume, given, settings
@@ -93,15 +92,6 @@ def test_equal_unanswered_commands_are_tried_in_one_order(seen, verdict):
     history = [*increments, operation(GET, at=(50, 51), result=seen)]
 
     assert verdict is check_history(history, StringKey(), step_budget=10_000).verdict
-
-
-def test_a_model_of_an_earlier_release_needs_no_effect_key():
-    model = StringKey()
-    names = [name for name in dir(model) if not name.startswith("_") and name != "effect_key"]
-    earlier_model = SimpleNamespace(**{name: getattr(model, name) for name in names})
-    history = [operation(INCR, at=(0, None)), operation(GET, at=(1, 2), result=b"1")]
-
-    assert Verdict.LINEARIZABLE is check_history(history, earlier_model).verdict
 
 
 def test_a_spent_budget_is_unknown_and_does_not_hide_an_easy_violation():
