@@ -36,6 +36,8 @@ def main(arguments: Sequence[str]) -> int:
             print(f"{options.name} is no longer a member")
         elif is_database(leader.info):
             print(f"{options.name} is no longer a member. Remove it from peers= on all hosts")
+        elif "program_version" in leader.info.fields:
+            print(f"{options.name} is no longer a member. Remove it from join= on all hosts")
         else:
             print(
                 f"{options.name} no longer serves the slots {slots}. Remove it from -join on all nodes"

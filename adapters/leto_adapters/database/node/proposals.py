@@ -6,6 +6,7 @@ from typing import Final
 from leto.resp import ErrorReply
 from leto.server.log import errors
 from leto.server.program import NotDone, NotLeader, Refused
+from leto.server.program.error_mapping import error_from_reply
 from leto_adapters.database.node.messages import LIBRARY_WORDING
 from leto_adapters.database.node.protocol import ReplyType
 from leto_adapters.database.storage.machine import PageMachine
@@ -14,9 +15,12 @@ from leto_adapters.replicated.disk_node import DiskNode
 # The codes with which the log's errors begin. They mean nothing to a user of SQL.
 _ERROR_CODES: Final = frozenset({"BUSY", "CLUSTERDOWN", "ERR", "LOADING", "MISCONF", "UNKNOWN"})
 _FULL_DISKS: Final = {
-    errors.DISK_FULL.message: "the leader's disk is full",
-    errors.DISKS_FULL.message: "too few of the nodes that answer have room on their disks",
-    errors.LOCAL_DISK_FULL.message: "the disk of this node is full",
+    str(error_from_reply(reply)): cause
+    for reply, cause in (
+        (errors.DISK_FULL, "the leader's disk is full"),
+        (errors.DISKS_FULL, "too few of the nodes that answer have room on their disks"),
+        (errors.LOCAL_DISK_FULL, "the disk of this node is full"),
+    )
 }
 
 
