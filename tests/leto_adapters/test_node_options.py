@@ -83,18 +83,18 @@ def as_texts(options):
 def through_django(**options):
     from leto_adapters.database.django.base import DatabaseWrapper  # noqa: PLC0415 - it has hooks
 
-    wrapper = DatabaseWrapper({"NAME": "d", "TEST": {}, "OPTIONS": options})
+    wrapper = DatabaseWrapper({"NAME": "d", "TEST": {}, "OPTIONS": {"peers": ADDRESS, **options}})
     wrapper.get_new_connection(wrapper.get_connection_params())
 
 
 def through_url(address, **options):
-    query = {"address": address, **as_texts(options)}
+    query = {"address": address, "peers": address, **as_texts(options)}
     objects = {name: options[name] for name in options.keys() - query.keys()}
     sqlalchemy.create_engine(f"sqlite+leto:///d?{urlencode(query)}", connect_args=objects).connect()
 
 
 def through_flags(address, **options):
-    texts = {"address": address, **as_texts(options)}
+    texts = {"address": address, "peers": address, **as_texts(options)}
     os.environ["LETO_SECRET"] = texts.pop("secret", "the file overrides this")
     texts |= {"tls_cert": "c/node.crt", "tls_key": "c/node.key", "tls_ca": "c/ca.crt"}
     command.main(["d", *(f"--{name.replace('_', '-')}={text}" for name, text in texts.items())])
@@ -103,8 +103,8 @@ def through_flags(address, **options):
 INTERFACES = {
     "replicate": partial(replicate, PageMachine(), name="a", directory="d"),
     "replicate_blocking": partial(replicate_blocking, PageMachine(), name="a", directory="d"),
-    "connect": partial(connect, "d"),
-    "start_node": partial(start_node, "d"),
+    "connect": partial(connect, "d", peers=ADDRESS),
+    "start_node": partial(start_node, "d", peers=ADDRESS),
     "django": through_django,
     "url": through_url,
     "flags": through_flags,
@@ -195,7 +195,7 @@ def test_an_error_of_certificates_names_the_argument():
 
 
 def through_only_a_url(**options):
-    sqlalchemy.create_engine(f"sqlite+leto:///d?{urlencode(options)}").connect()
+    sqlalchemy.create_engine(f"sqlite+leto:///d?peers={ADDRESS}&{urlencode(options)}").connect()
 
 
 @pytest.mark.extended
@@ -255,7 +255,9 @@ def test_the_command_reads_a_pipe_once_and_lets_a_missing_file_appear_later():
     os.close(writer)
 
     with os.fdopen(reader), pytest.raises(Planned) as planned:
-        command.main(["d", f"--address={ADDRESS}", f"--secret-file=/dev/fd/{reader}"])
+        command.main(
+            ["d", f"--address={ADDRESS}", f"--peers={ADDRESS}", f"--secret-file=/dev/fd/{reader}"]
+        )
 
     assert ("piped",) == planned.value.args[0].settings.secrets
     assert 1 == command.main(["d", "--secret-file=absent"])
