@@ -55,7 +55,7 @@ class WatchedCluster(SimulatedCluster):
     # --- The timeline ---
 
     def propose(self, command: bytes, to: str | None = None, **options: Any) -> bytes:
-        request = partial(super().propose, command, to, **options)
+        request: Callable[[], bytes] = partial(super().propose, command, to, **options)
         if self.timeline is None:
             return request()
         self._check_command(command)
