@@ -74,7 +74,9 @@ def test_stress_medium():
 
 def test_stress_heavy():
     twice(lambda: [time.sleep(0.0001) for _ in range(4_500)])
-    Path("runs").write_text(str(next(RUN_NUMBERS)))
+    number = next(RUN_NUMBERS)
+    if is_simulated():  # a file of the ordinary run would be older than the search
+        Path("runs").write_text(str(number))
 """
 
     printed = run(with_suite(tmp_path, addition), "--leto-races", "-kstress")

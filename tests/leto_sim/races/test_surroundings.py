@@ -64,7 +64,7 @@ def test_orders(number):
     ContentType.objects.create(app_label="shop", model="order")
     twice(int)
     if is_simulated():
-        Path(f"searched {connection.settings_dict['NAME']}").touch()
+        Path(f"searched {connection.settings_dict['NAME']} {number}").touch()
 """
 
 
@@ -80,7 +80,7 @@ def test_each_worker_searches_with_its_own_django_database_and_removes_it(
     printed = run(with_suite(tmp_path, DJANGO_TESTS), *options, "test_it.py::test_orders")
 
     assert "2 searched (0 with a race)" in printed
-    assert databases == sorted(path.name.split()[1] for path in tmp_path.glob("searched *"))
+    assert databases == sorted({path.name.split()[1] for path in tmp_path.glob("searched *")})
     assert [] == list(tmp_path.glob("db*"))
 
 
