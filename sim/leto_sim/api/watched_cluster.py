@@ -55,12 +55,13 @@ class WatchedCluster(SimulatedCluster):
     # --- The timeline ---
 
     def propose(self, command: bytes, to: str | None = None, **options: Any) -> bytes:
-        request: Callable[[], bytes] = partial(super().propose, command, to, **options)
+        request = partial(super().propose, command, to, **options)
         if self.timeline is None:
             return request()
         self._check_command(command)
         notation = self.timeline.notation
-        return self._list(notation.command(command), request, partial(notation.result, command))
+        format_result: Callable[[bytes], str] = partial(notation.result, command)
+        return self._list(notation.command(command), request, format_result)
 
     def query(self, kind: Any, answer: Any = None, at: str | None = None, **options: Any) -> Any:
         request = partial(super().query, kind, answer, at, **options)
