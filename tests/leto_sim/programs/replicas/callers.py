@@ -77,6 +77,21 @@ def blocking_retry(is_repaired):
 
 
 @caller
+def cleanup_after_a_first_call(is_repaired):
+    @world.replicas(Store)
+    async def test(a, b):
+        files = {7}
+        try:
+            await a.put(7)
+        except NotDone:
+            if not is_repaired:
+                files.clear()
+        assert await retry(b.read, lambda store: store.total) in {0, *files}
+
+    return test
+
+
+@caller
 def stale_field(is_repaired):
     @world.replicas(Store)
     async def test(a, b):
@@ -187,6 +202,29 @@ def own_lease_without_fence(is_repaired):
 
         await gather(work(a), work(b))
         assert sorted(tokens) == tokens
+
+    return test
+
+
+@caller
+def lease_ends_in_a_second_wait(is_repaired):
+    @world.replicas(Store)
+    async def test(a, b):
+        storage = {"value": 0, "token": 0}
+
+        async def increment(store):
+            while not (token := await retry(store.take, 10_000)):  # noqa: ASYNC110 - it polls
+                await sleep(5)
+            await sleep(0.1)
+            value, storage["token"] = storage["value"], max(storage["token"], token)
+            await sleep(0.1)
+            if is_repaired and token < storage["token"]:
+                await increment(store)
+            else:
+                storage["value"] = value + 1
+
+        await gather(increment(a), increment(b))
+        assert 2 == storage["value"]
 
     return test
 
