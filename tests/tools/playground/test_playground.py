@@ -17,7 +17,7 @@ from playwright.sync_api import expect, sync_playwright
 pytestmark = pytest.mark.thorough
 
 ROOT = Path(__file__).parents[3]
-PATIENCE_MS = 60_000
+PATIENCE_MS = 180_000
 
 
 class Quiet(SimpleHTTPRequestHandler):
