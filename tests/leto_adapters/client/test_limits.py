@@ -10,20 +10,24 @@ import redis.asyncio
 from leto.resp import RequestParser
 from leto.sessions import COMMANDS_IN_FLIGHT_MAX
 from leto_adapters.client import NoAnswer, connect
+from leto_adapters.client.scripts import ACQUIRE_LOCK, FINISH_JOB, RELEASE_LOCK, TAKE_JOB
 
 pytestmark = [pytest.mark.extended, pytest.mark.virtual_time]
 
+GRANTS = {ACQUIRE_LOCK: b"*2\r\n:1\r\n:0\r\n", TAKE_JOB: b"$3\r\n1 7\r\n"}
+
 
 class Node:
-    """A server that answers each command with 1, except for one write, which it may lose.
+    """A server that grants each lease, and answers other commands with 1. It may lose one write.
 
     Attributes:
         numbers: The sequence number of each write that has arrived.
+        scripts: The script of each write that has one.
     """
 
-    def __init__(self, lost_number=None):
-        self.numbers, self.tasks, self.address = [], [], ""
-        self._lost_number = lost_number
+    def __init__(self, lost_number=None, delay_s=0):
+        self.numbers, self.scripts, self.tasks, self.address = [], [], [], ""
+        self._lost_number, self._delay_s = lost_number, delay_s
 
     async def serve(self, reader, writer):
         self.tasks.append(asyncio.current_task())
@@ -31,6 +35,7 @@ class Node:
         with suppress(ConnectionError, asyncio.CancelledError):
             while received := await reader.read(1024):
                 parser.feed(received)
+                await asyncio.sleep(self._delay_s)
                 writer.write(b"".join(map(self._reply, parser.take(100))))
         writer.close()
 
@@ -40,6 +45,9 @@ class Node:
             if self.numbers[-1] == self._lost_number:
                 self._lost_number = None
                 return b""
+            if request[5] == b"EVAL":
+                self.scripts.append(request[6].decode())
+                return GRANTS.get(self.scripts[-1], b":1\r\n")
         return b":1\r\n"
 
 
@@ -123,3 +131,53 @@ async def test_no_cancellation_is_lost(has_own_pool):
 
                 assert was_running == task.cancelled()
         await pool.disconnect()
+
+
+def lease_of(cluster, kind, ttl_s):
+    if kind == "lock":
+        return cluster.lock("stock", ttl_s=ttl_s)
+    return cluster.queue("mails", int).job(ttl_s=ttl_s)
+
+
+@pytest.mark.parametrize("kind", ["lock", "job"])
+async def test_a_lease_is_renewed_ahead_of_the_commands_that_wait(kind):
+    async with (
+        serving(Node(delay_s=0.05)) as node,
+        connect(node.address, protocol=2, max_connections=4) as cluster,
+    ):
+        add = cluster.counter("visits").add
+        async with lease_of(cluster, kind, ttl_s=3):
+            # They fill the window, and the node needs more than 16 s for them.
+            writes = [asyncio.create_task(add()) for _ in range(COMMANDS_IN_FLIGHT_MAX + 300)]
+            await asyncio.sleep(3.5)
+        waiting_count = sum(write.cancel() for write in writes)
+        await asyncio.wait(writes)
+
+    assert waiting_count >= COMMANDS_IN_FLIGHT_MAX
+
+
+@pytest.mark.parametrize(
+    "kind, release", [("lock", RELEASE_LOCK), ("job", FINISH_JOB)], ids=["lock", "job"]
+)
+async def test_a_task_that_is_cancelled_after_its_block_still_releases_its_lease(kind, release):
+    async with (
+        serving(Node(delay_s=0.05)) as node,
+        connect(node.address, protocol=2, max_connections=1) as cluster,
+    ):
+        has_finished, reads = asyncio.Event(), []
+
+        async def handle_request():
+            async with lease_of(cluster, kind, ttl_s=10):
+                reads.append(asyncio.create_task(cluster.counter("visits").value()))
+                await asyncio.sleep(0)  # now that read has the only connection
+                has_finished.set()
+
+        request = asyncio.create_task(handle_request())
+        await has_finished.wait()
+        for _ in range(10):  # Starlette cancels a request again at each of its awaits
+            request.cancel()
+            await asyncio.sleep(0)
+        await asyncio.gather(*reads)
+
+    assert request.cancelled()
+    assert release == node.scripts[-1]
