@@ -6,6 +6,7 @@ import pytest
 from leto.raft.configuration import MemberRole
 from leto.resp import OK
 from leto.server.log.members.founding import FOUNDER_FILE
+from leto.server.settings import WriteMode
 from tests.support.damage import find_faults
 
 EVERYBODY = "127.0.0.1:1379,127.0.0.1:2379,127.0.0.1:3379"
@@ -56,6 +57,15 @@ def test_a_founder_serves_reads_but_no_writes(world, founder, is_restarted):
 
     assert reply.message.startswith("CLUSTERDOWN no second node has the data")
     assert client.execute("GET a") is None
+
+
+def test_a_founder_that_waits_to_log_its_password_names_the_wait(world, founder):
+    # With forwarding, the node queues its password before it leads.
+    restart(founder, requirepass="word", writes=WriteMode.FORWARD)
+    client = world.client(founder)
+    client.execute("AUTH word")
+
+    assert client.execute("SET a 1").message.startswith("CLUSTERDOWN no second node has the data")
 
 
 def test_a_write_is_acknowledged_as_soon_as_a_second_node_votes(world, machines, founder):
