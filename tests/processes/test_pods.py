@@ -55,9 +55,10 @@ def test_large_statements_need_only_the_data_directory(network, kind):
 def test_a_database_that_cannot_bind_its_name_is_shown_its_own_option(network):
     pod = network.add_machine("web", 1, is_pod=True)
     leto = shlex.join([sys.executable, "-m", "leto_adapters.command_line"])
+    address = f"{pod.host}:7001"
 
     output = pod.run(
-        f"env LETO_SECRET=s {leto} database /var/lib/leto --address {pod.host}:7001",
+        f"env LETO_SECRET=s {leto} database /var/lib/leto --address {address} --peers {address}",
         exit_codes=(1,),
     )
 
