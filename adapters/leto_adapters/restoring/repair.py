@@ -16,7 +16,7 @@ import attrs
 from leto.archive.choice import Undecided, choose_history
 from leto.archive.histories import History, group_into_histories
 from leto.control_commands import control_command
-from leto.kv.commands.table import find_command
+from leto.kv.commands.table import Kind, find_command
 from leto.kv.requests.envelope import skip_envelope
 from leto.kv.sharding import changes
 from leto.levels import EPOCHS_LEVEL, OLDEST_SERVED_LEVEL
@@ -161,16 +161,18 @@ def _choose_directories(
 def _has_redis_commands(scans: Sequence[LogScan]) -> bool:
     """Return whether any intact entry, kept or not, shows that the logs are those of a server.
 
-    A request of one word shows nothing, because a machine of bytes logs its commands like that.
+    A request of one word shows nothing, because a machine of bytes logs its commands like that. Nor
+    does a read, because a replicated object has its own request with the name of Redis's DIGEST.
     """
-    commands = (
+    requests = (
         request[skip_envelope(request, 0) :]
         for scan in scans
         for entry in scan.entries.values()
         if isinstance(entry.payload, Command)
         for request in decode_entry_requests(entry.payload.data)
     )
-    return any(len(command) > 1 and find_command(command[0]) for command in commands)
+    commands = (find_command(request[0]) for request in requests if len(request) > 1)
+    return any(command is not None and command.kind is not Kind.READ for command in commands)
 
 
 def _changes_shard_map(entry: Entry) -> bool:

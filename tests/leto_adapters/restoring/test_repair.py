@@ -1,11 +1,15 @@
 """`leto repair`: one directory from several damaged ones."""
 
+import pkgutil
+from importlib import import_module
+
 import pytest
 
 from leto.kv import KeyValueMachine
 from leto.levels import OLDEST_SERVED_LEVEL
 from leto.raft.entries import Entry, Noop
 from leto.raft.types import EntryId
+from leto.server import program
 from leto.server.log.entries import decode_entry_requests
 from leto.wal import snapshot_name
 from leto_adapters.commands import check, repair
@@ -124,6 +128,23 @@ def test_an_epoch_begins_although_only_entries_behind_the_damage_show_the_keys(
     assert 0 == run_repair([damage(files, entries[1]) for files in logs], "--accept-loss")
 
     assert level_and_next_session_of(tmp_path / "new")[1] > 1 << 32
+
+
+def request_names_of_programs():
+    """The words that the modules of `leto.server.program` define, such as CALL and DIGEST."""
+    modules = pkgutil.walk_packages(program.__path__, f"{program.__name__}.")
+    values = [value for module in modules for value in vars(import_module(module.name)).values()]
+    return {value for value in values if isinstance(value, bytes) and value.isalpha()}
+
+
+def test_no_request_of_a_program_is_taken_for_one_of_a_server(run_repair, tmp_path):
+    names = sorted(request_names_of_programs())
+    assert {b"CALL", b"DIGEST", b"OUTCOMES"} <= set(names)  # Redis has a DIGEST too
+    entries = [command(index, 1, f"{name.decode()} 1") for index, name in enumerate(names, 1)]
+
+    assert 0 == run_repair([log_files(node, list(map(append, entries))) for node in (1, 2, 3)])
+
+    assert entries == entries_in(tmp_path / "new")
 
 
 @pytest.mark.parametrize("request_text", ["SET", "COMPARE 1", "CALL header call"])
