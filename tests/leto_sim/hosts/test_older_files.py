@@ -1,7 +1,9 @@
 """Without `hosts`, no run of `@world.test` changes a real file that is older than the search."""
 
 import logging
+import mmap
 import os
+import shelve
 import shutil
 import sqlite3
 import tempfile
@@ -57,6 +59,12 @@ def through_a_symbolic_link():
     Path("link/spool.txt").write_text("")
 
 
+def through_the_parent_of_a_link():
+    Path("new").mkdir()
+    Path("new/link").symlink_to("../data")
+    Path("new/link/../data/spool.txt").write_text("")
+
+
 def through_a_hard_link():
     os.link("data/spool.txt", "link")
     Path("link").write_text("")
@@ -86,6 +94,7 @@ CHANGES = {
     "rmtree": (lambda: shutil.rmtree("data"), "(jobs.db|spool.txt)"),
     "replace": (by_replacing_it, "spool.txt"),
     "symbolic link": (through_a_symbolic_link, "spool.txt"),
+    "parent of a link": (through_the_parent_of_a_link, "spool.txt"),
     "hard link": (through_a_hard_link, "link"),
     "dir_fd": (through_a_directory_descriptor, "spool.txt"),
     "SQLite": (lambda: sqlite3.connect("data/jobs.db"), "jobs.db"),
@@ -108,6 +117,7 @@ def test_a_change_fails_the_test_and_does_not_happen(change):
         ("r+", lambda file: file.truncate(0)),
         ("a", lambda file: os.write(file.fileno(), b"more")),
         ("r+", lambda file: os.pwrite(file.fileno(), b"more", 0)),
+        ("r+b", lambda file: mmap.mmap(file.fileno(), 0).write(b"more")),
     ],
 )
 def test_a_file_that_is_already_open_is_spared_too(mode, write):
@@ -122,6 +132,22 @@ def test_a_database_that_is_already_open_is_spared_too():
     with closing(sqlite3.connect("data/jobs.db", **options)) as database:
         assert_is_spared(lambda: database.execute("delete from jobs"), "jobs.db")
         assert_is_spared(lambda: database.cursor().executescript("delete from jobs"), "jobs.db")
+        with closing(sqlite3.connect(":memory:", **options)) as empty:
+            assert_is_spared(lambda: empty.backup(database), "jobs.db")
+
+
+def test_a_shelf_is_spared_whichever_library_stores_it():
+    def count(path):
+        with shelve.open(path) as shelf:
+            shelf["runs"] = shelf.get("runs", 0) + 1
+            return shelf["runs"]
+
+    count("data/shelf")
+
+    assert_is_spared(lambda: count("data/shelf"), "shelf.*")
+    search(lambda: count("new"))
+
+    assert 3 == count("new")
 
 
 def test_a_search_may_read_older_files_log_and_change_its_own_files():
@@ -138,10 +164,14 @@ def test_a_search_may_read_older_files_log_and_change_its_own_files():
             file.write("run\n")
         with closing(sqlite3.connect("file:data/jobs.db?mode=ro", uri=True)) as database:
             assert [(1,)] == database.execute("select * from jobs").fetchall()
+        mmap.mmap(spool.fileno(), 0, access=mmap.ACCESS_READ).close()
         Path(os.devnull).write_text("")
         handler.emit(logging.makeLogRecord({"msg": "run"}))
 
-    with closing(logging.FileHandler("test.log")) as handler:
+    with (
+        closing(logging.FileHandler("test.log")) as handler,
+        Path("data/spool.txt").open("r+") as spool,
+    ):
         search(work)
 
     assert "run\n" * 2 == Path("data/new.txt").read_text() == Path("test.log").read_text()

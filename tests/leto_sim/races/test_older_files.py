@@ -10,7 +10,7 @@ from tests.leto_sim.races.running import run, with_suite
 pytestmark = pytest.mark.extended
 
 TESTS = """
-import sqlite3
+import os, sqlite3, subprocess
 
 INSERT = "insert into runs values ('x')"
 LEDGER = open("open.txt", "a+", buffering=1)
@@ -28,6 +28,15 @@ def set_up():
 def torn_down():
     yield
     append("teardown.txt")
+
+@pytest.fixture(scope="module")
+def script():
+    subprocess.run("printf x >> script.txt", shell=True, check=True)
+
+@pytest.fixture(scope="module")
+def last_script():
+    yield
+    os.system("printf x >> last-script.txt")
 
 @pytest.fixture(autouse=True)
 def _has_threads():
@@ -57,6 +66,12 @@ def test_older_set_up(set_up):
 def test_older_teardown(torn_down):
     pass
 
+def test_older_script(script):
+    pass
+
+def test_older_last_script(last_script):
+    pass
+
 def test_older_files_are_only_read(tmp_path):
     (tmp_path / "copy.txt").write_text(Path("path.txt").read_text())
     append(tmp_path / "copy.txt")
@@ -80,8 +95,9 @@ def test_only_the_ordinary_run_changes_older_files_and_the_summary_names_them(tm
 
     printed = run(with_suite(tmp_path, TESTS), *options, "test_it.py")
 
-    assert "2 searched (0 with a race)" in printed
+    assert "3 searched (0 with a race)" in printed
+    assert "it uses another process" in printed
     for name in NAMED:
         assert f"{tmp_path / name}, which is older than the search; use a copy in" in printed
-    for name in *NAMED, "teardown.txt":
+    for name in *NAMED, "teardown.txt", "script.txt", "last-script.txt":
         assert 1 == count_changes(tmp_path / name), name

@@ -79,6 +79,10 @@ def _audit(
         return
     if event in paths.EVENTS:
         older_files.before_event(event, arguments)
+    elif event in unsupported.PROCESS_EVENTS:
+        older_files.before_process()
+    elif event == "mmap.__new__" and current_process():
+        older_files.before_mapping(arguments[0], arguments[2])
     if (event in unsupported.REJECTED_EVENTS or event in paths.EVENTS) and (
         process := current_process()
     ):

@@ -16,7 +16,6 @@ from leto_sim.hosts.process import Process
 from leto_sim.hosts.threads import PointKind
 
 _EXECUTE: Final = ("execute", "executemany", "executescript")
-_METHOD_NAMES: Final = {"Connection": (*_EXECUTE, "__exit__", "commit"), "Cursor": _EXECUTE}
 
 
 def _run_statement(process: Process, real: Function, *arguments: Any, **options: Any) -> Any:
@@ -26,6 +25,13 @@ def _run_statement(process: Process, real: Function, *arguments: Any, **options:
     if (frame := _responsible_frame()) is not None:
         process.reach(PointKind.STATEMENT, verb if verb.isalpha() else "a statement", frame)
     return real(*arguments, **options)
+
+
+def _back_up(_process: Process, real: Function, source: Any, target: Any, **options: Any) -> Any:
+    """Implement `Connection.backup`, which overwrites its target without a statement."""
+    if isinstance(target, sys.modules["_sqlite3"].Connection):
+        older_files.before_statement(target)
+    return real(source, target, **options)
 
 
 def _responsible_frame() -> FrameType | None:
@@ -45,10 +51,17 @@ def _responsible_frame() -> FrameType | None:
 
 with suppress(ImportError):  # Python can be built without it
     import_module("_sqlite3")
+_SIMULATED_METHODS: Final[dict[str, dict[str, Function]]] = {
+    "Connection": {
+        **dict.fromkeys((*_EXECUTE, "__exit__", "commit"), _run_statement),
+        "backup": _back_up,
+    },
+    "Cursor": dict.fromkeys(_EXECUTE, _run_statement),
+}
 FAKES: Final[list[Fake]] = []
 METHODS: Final = [
-    fake_method(getattr(sys.modules["_sqlite3"], class_name), name, _run_statement)
-    for class_name, names in _METHOD_NAMES.items()
-    for name in names
+    fake_method(getattr(sys.modules["_sqlite3"], class_name), name, simulated)
+    for class_name, methods in _SIMULATED_METHODS.items()
+    for name, simulated in methods.items()
     if "_sqlite3" in sys.modules
 ]
