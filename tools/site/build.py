@@ -4,6 +4,7 @@ The build fails on a broken link, a mermaid block, and a public name without doc
 loads nothing from other hosts, and its search also works when the pages are opened as local files.
 """
 
+import json
 import shutil
 import subprocess
 import sys
@@ -47,7 +48,22 @@ def build() -> Path:
     )
     if generator.returncode:
         raise SystemExit(generator.returncode)
+    _rank_api_below_manual(WORK / "site")
     return (WORK / "site").rename(TARGET)
+
+
+def _rank_api_below_manual(site: Path) -> None:
+    """Move the API's names from the titles of the search index into its texts.
+
+    The search lists all matches in a title first, and the generator ignores a page's `boost`.
+    """
+    index = json.loads((site / "search.json").read_text())
+    for item in index["items"]:
+        if item["location"].startswith("api/"):
+            item["text"] = f"<p>{item['title']}</p> {item['text']}"
+            item["title"], item["path"] = "API reference", []
+    (site / "search.json").write_text(json.dumps(index))
+    (site / "search.js").write_text(f"var __index = {json.dumps(index)};")  # for local files
 
 
 if __name__ == "__main__":
