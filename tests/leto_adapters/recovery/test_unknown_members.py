@@ -2,10 +2,12 @@
 
 import json
 
+import attrs
 import pytest
 
 from leto.resp import OK
 from leto_adapters.cluster_client.addresses import find_own_addresses
+from leto_adapters.cluster_client.connection import Unreachable
 from leto_adapters.commands import recover
 from leto_adapters.startup.options import read_options
 from tests.support.sites import WorldNetwork, address
@@ -64,6 +66,22 @@ def test_the_plan_says_that_the_first_node_writes_alone(lost):
     start_first_node(lost)
 
     assert OK == lost.execute(lost.machines[0], "SET a b")
+
+
+def test_a_first_node_that_does_not_know_its_host_is_not_taken_for_another_node(lost, monkeypatch):
+    first, execute = lost.machines[0], WorldNetwork.execute
+
+    def execute_with_tls(network, node_address, *arguments):
+        if node_address.startswith(":"):
+            raise Unreachable(f"{node_address} does not answer")
+        return execute(network, node_address, *arguments)
+
+    monkeypatch.setattr(WorldNetwork, "execute", execute_with_tls)
+    first.settings = attrs.evolve(first.settings, listen=":1379", peer_bind=":1779")
+
+    steps = start_first_node(lost)["operator_steps"]
+
+    assert {"127.0.0.1:2379", "127.0.0.1:3379"} == {step["node"] for step in steps}
 
 
 def test_a_single_survivor_is_said_to_write_alone_too(new_site):
