@@ -144,7 +144,7 @@ class LeaderFinder:
         rejection: LoginRejected | None = None
         for address in addresses:  # if this is `_addresses`, it grows meanwhile
             try:
-                infos.append(fetch_info_at(address, self._credentials))
+                infos.append(_with_leader_host(fetch_info_at(address, self._credentials), address))
             except Unreachable as error:
                 self._errors[address] = error
                 continue
@@ -186,6 +186,14 @@ class LeaderFinder:
         if info.name != follower_info.leader_name:
             self._leader_error = f"{address} is another node, {info.name}{advice}"
         return info
+
+
+def _with_leader_host(info: NodeInfo, address: Address) -> NodeInfo:
+    """Fill in the address of a leader that is alone, and does not know its host yet."""
+    named = parse_address(info.leader_address)
+    if info.is_leader and named and not named.has_specific_host:
+        return attrs.evolve(info, leader_address=str(address))
+    return info
 
 
 class NoSuchMember(Failed):
