@@ -26,6 +26,7 @@ from leto_adapters.recovery.plan import (
     Wait,
     is_manual,
 )
+from leto_adapters.recovery.swap import NEW_PARTIAL
 from leto_adapters.restoring.reports import describe_size
 
 
@@ -87,8 +88,9 @@ def shell_commands(step: Step) -> list[list[str]]:
         case SetAside(place=place):
             return [["leto", "recover", "--set-aside", place.directory]]
         case Rebuild(place=place):
-            rebuilt = f"{place.directory}/rebuilt"
+            rebuilt = f"{place.directory}/{NEW_PARTIAL}"
             return [
+                ["rm", "-rf", rebuilt],  # an interrupted attempt may have left another state there
                 [
                     "leto",
                     step.order.command,

@@ -74,7 +74,7 @@ def test_another_machine_restores_from_its_own_archive_or_gets_the_copy(new_site
     assert "`scp -rp 127.0.0.1:/there archive-of-id3`" in refusal["needs"][0]
     (step,) = [each for each in plan["steps"] if each["action"] == "rebuild" and each["manual"]]
     expected = ("id2", str(copy / folder.name)) if has_expired else ("id3", own_path)
-    assert expected == (step["node"], step["commands"][0][2])
+    assert expected == (step["node"], step["commands"][1][2])
     assert has_expired == any("before you stop a node" in note for note in plan["notes"])
     assert plan["losses"][-1].endswith("are lost, as are any later ones")
 
