@@ -103,6 +103,36 @@ def test_unlisted_voters_of_release_0_11_that_start_together_leave_three_voters(
     simulate(test, names, seed)
 
 
+def test_a_job_keeps_writing_while_a_host_that_has_lost_its_disk_fetches_the_database():
+    def work():
+        with closing(open_database()) as db:
+            db.execute("create table t as select randomblob(200000) v")
+            while True:
+                db.execute("insert into t values ('order')")
+                commits.append(voters(world[0]))
+                time.sleep(1)
+
+    def test(w):
+        world.append(w)
+        for name in HOSTS:
+            w.host(name).start(serve)
+        wait_until(lambda: len(voters(w)) == 3, "no start")
+        w.host("job").start(lambda: work())  # noqa: PLW0108
+        wait_until(lambda: commits, "the job does not write")
+
+        w.host("n3").kill()
+        w.host("n3").erase_disk()
+        w.inject(faults.ThrottleLinks(0b0011, 0b0100, 20_000, 60 * SECOND))
+        w.host("n3").start(serve)
+        wait_until(lambda: len(voters(w)) == 2, "the host is not replaced")
+        time.sleep(5)
+
+        assert commits.count(["n1", "n2"]) >= 3
+
+    world, commits = Shared(), Shared()
+    simulate(test, (*HOSTS, "job"))
+
+
 @pytest.mark.parametrize("lists_itself", [True, False])
 def test_the_first_commit_waits_until_a_second_host_has_the_imported_file(lists_itself):
     def peers():
