@@ -10,9 +10,10 @@ Modules, in reading order:
 - `primitives`: the dict, counter and queue
 - `locks`: locks and leader election
 - `session`: retries on other nodes, with each write applied at most once
+- `priority`: the semaphore at which renewals and releases go first
 - `scripts`: the Lua scripts that make lock and queue operations atomic
 - `blocking`: the same API for threads
-- `connection`: the handling of resets, slow DNS and forks in a connection
+- `connection`: the handling of resets, TLS, slow DNS and forks in a connection
 """
 
 from leto_adapters.client.blocking import connect_blocking

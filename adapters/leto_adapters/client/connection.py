@@ -32,6 +32,25 @@ def detect_resets(client: redis.asyncio.Redis) -> None:
         pool.connection_class = _CheckedConnection
 
 
+def share_tls_context(client: redis.asyncio.Redis) -> None:
+    """Let all connections of a new client use one TLS context.
+
+    Up to 8.1, redis-py loads the system's certificates for each connection. In a burst, that blocks
+    the event loop for seconds, so that the connections time out.
+    """
+    pool = client.connection_pool
+    context: redis.asyncio.connection.RedisSSLContext | None = None
+
+    class Connection(redis.asyncio.SSLConnection):
+        def __init__(self, **options: Any) -> None:  # noqa: ANN401 - passed on
+            nonlocal context
+            super().__init__(**options)
+            self.ssl_context = context = context or self.ssl_context
+
+    if pool.connection_class is redis.asyncio.SSLConnection:
+        pool.connection_class = Connection
+
+
 class _PrivateConnection(redis.asyncio.connection.AbstractConnection):
     """A mixin for any connection, whose socket the child of a fork gives up."""
 

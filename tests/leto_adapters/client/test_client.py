@@ -237,6 +237,24 @@ async def test_a_certificate_must_name_the_host(host, is_named, certificates, mo
             assert 1 == await cluster.counter("visits").value()
 
 
+async def test_a_burst_of_tls_connections_loads_the_certificates_once(certificates, monkeypatch):
+    loaded, load = [], ssl.SSLContext.load_verify_locations
+    monkeypatch.setattr(
+        ssl.SSLContext,
+        "load_verify_locations",
+        lambda *arguments, **options: loaded.append(load(*arguments, **options)),
+    )
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificates / "node.crt", certificates / "node.key")
+    server, address = await fake_node(tls=tls)
+    options = {"ssl": True, "ssl_ca_certs": str(certificates / "ca.crt"), "protocol": 2}
+
+    async with server, connect(address, **options) as cluster:
+        await asyncio.gather(*(cluster.counter("visits").value() for _ in range(3)))
+
+    assert len(loaded) <= 1  # redis-py 8.2 may have kept the context of an earlier test
+
+
 async def test_what_is_no_address_is_refused():
     with pytest.raises(ValueError, match="is not a valid node address"):
         async with connect("127.0.0.1:x"):
