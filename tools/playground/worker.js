@@ -7,7 +7,7 @@ const FILES = JSON.parse('@@FILES@@');  // name -> bytes
 const SLICE_MS = 25;
 const REPORT_MS = 40;
 // Simulated seconds per real second. Slow motion slows down further for an election or a command.
-const RATES = { fast: 8, full: 1, slow: 0.4, step: 0 }, BUSY_SLOWDOWN = 100;
+const RATES = { fast: 8, full: 1, slow: 0.4, step: 0 }, BUSY_SLOWDOWN = 250;
 let Playground = null, playground = null, generation = 0;
 let speed = "full", advancedAt = 0, reportedAt = 0;
 

@@ -107,16 +107,18 @@ def test_an_action_that_is_not_possible_says_why_and_is_not_recorded():
 
 
 @pytest.mark.extended
-def test_slow_motion_shows_a_candidate_for_half_a_second_or_more():
+@pytest.mark.parametrize("kill_after_us", [0, 1_234_000])
+def test_slow_motion_shows_a_candidate_for_a_second_or_more(kill_after_us):
     visit = Playground()
+    visit.advance(kill_after_us, steps_max=100_000)
     visit.do(("kill", visit.leader.name))
     roles = []
 
     for _ in range(100):  # as the page does, for each report in four seconds
-        visit.advance(16_000, steps_max=1_000, busy_slowdown=100)
+        visit.advance(16_000, steps_max=1_000, busy_slowdown=250)
         roles += [node["role"] for node in json.loads(visit.state())["nodes"]]
 
-    assert roles.count("candidate") >= 12
+    assert roles.count("candidate") >= 25
 
 
 @pytest.mark.extended

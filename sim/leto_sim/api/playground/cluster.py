@@ -50,7 +50,7 @@ _FILE_TAIL_BYTES: Final = 256  # how much of each file's end is shown
 _LOST_AFTER_EVENTS: Final = 40  # a message still in flight after this many is shown as lost
 _ENTRIES_SHOWN: Final = 12  # at the end of each log
 _FAULT_INTERVAL_US: Final = 1_500 * MS  # between two random faults
-_BUSY_AFTER_VOTE_US: Final = 10 * MS  # longer than the disk write between two messages of a vote
+_BUSY_AFTER_VOTE_US: Final = 5 * MS  # longer than the disk write between two messages of a vote
 
 Action: TypeAlias = Sequence[str]
 """A visitor's action and its arguments: `("type", "id1", "SET a b")`, `("kill", "id2")`."""
@@ -105,7 +105,8 @@ class Playground(SimulatedCluster):
                 return 0
             slowdown = busy_slowdown if self._is_busy else 1
             next_step_us = self._run.scheduler.queue[0][0]
-            wait_us = (next_step_us - self._clock_us) * slowdown
+            # An action takes effect at the time of the last step, which the clock may have passed.
+            wait_us = max(0, next_step_us - self._clock_us) * slowdown
             if wait_us > for_us:
                 self._clock_us += for_us / slowdown
                 return 0
@@ -156,7 +157,7 @@ class Playground(SimulatedCluster):
         except SimulationFailed as error:
             self._failure = error.result
         self.step_count += 1
-        self._clock_us = max(self._clock_us, self.now_us)
+        self._clock_us = self.now_us
         if any(explain_message(new)[0] == "vote" for new in self._history.flights[flight_count:]):
             self._voting_until_us = self.now_us + _BUSY_AFTER_VOTE_US
         for terminal in self._terminals.values():

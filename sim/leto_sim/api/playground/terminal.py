@@ -26,7 +26,7 @@ from leto_sim.lincheck.history import Json
 from leto_sim.systems.servers.clients.redis_client import CONNECTION_LOST, ClientRequest
 from leto_sim.world.time import MS
 
-_SLOW_MOTION_US: Final = 20 * MS  # how long a command is shown in slow motion
+_SLOW_MOTION_US: Final = 8 * MS  # how long a command is shown in slow motion
 _LONG_WAIT_US: Final = 500 * MS
 _WAITING: Final = "(waiting for the reply; Ctrl-C gives up)"
 _ESCAPES: Final = {
