@@ -8,6 +8,7 @@ import subprocess
 import sys
 import threading
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -97,7 +98,11 @@ class Deployment:
             if node.process is None or node.exit_code is not None:
                 node.start()
         for node in self.nodes:
-            self.execute(node, "SET", "has started", node.name)
+            assert wait_until(partial(self._accepts_write, node), timeout_s=60)
+
+    def _accepts_write(self, node):
+        with suppress(redis.ResponseError):  # a node that is starting knows no leader
+            return self.execute(node, "SET", "has started", node.name)
 
     def create_user(self, application=None):
         """Create the security guide's user, with the further rules for only this application."""
