@@ -2,9 +2,12 @@
 
 import pytest
 
+from leto.resp import ErrorReply
 from leto.server.settings import InvalidSettings
+from leto_adapters.cluster_client.connection import Client, Credentials
 from leto_adapters.commands import subcommand
 from leto_adapters.database import connect
+from leto_adapters.errors import Failed
 from leto_adapters.replicated import Counter, replicate
 
 ADDRESS = "10.0.0.1:7001"  # nothing is bound or dialled, because the settings are refused
@@ -40,3 +43,11 @@ def test_a_command_uses_the_secret_only_without_a_password(tmp_path, settings, p
     credentials = subcommand.load_credentials(options)
 
     assert (password, secret) == (credentials.password, credentials.secret)
+
+
+def test_a_denied_command_says_how_to_give_it_the_secret(monkeypatch):
+    monkeypatch.setattr(Client, "_connect", lambda _: None)
+    monkeypatch.setattr(Client, "execute", lambda *_: ErrorReply("DENIED id1 has no password"))
+
+    with pytest.raises(Failed, match="see --config, or LETO_SECRET"):
+        Client(ADDRESS, Credentials()).execute_checked("INFO")
