@@ -34,7 +34,7 @@ _MESSAGES: Final = (
     (r"pre-vote granted", "vote", "{source} would vote for {target}."),
     (r"pre-vote refused", "vote", "{source} would not vote for {target}."),
     (r"RequestVote t(\d+)", "vote", "{source} asks {target} for its vote in term {0}."),
-    (r"vote granted t(\d+)", "vote", "{source} votes for {target} in term {0}."),
+    (r"vote granted t(\d+)", "vote", "{source} sends {target} its vote in term {0}."),
     (r"vote refused", "vote", "{source} denies {target} its vote."),
     (r"TimeoutNow", "vote", "{source} asks {target} to take over as the leader."),
     (r"InstallSnapshot", "snapshot", "{source} sends its snapshot to {target}."),
