@@ -247,3 +247,31 @@ def test_a_job_that_takes_longer_than_its_ttl_is_done_once(library):
     run(library, test)
 
     assert ["started", "done"] == events
+
+
+def test_a_task_that_is_cancelled_as_its_block_ends_still_releases_its_lease(library):
+    results = []
+
+    async def cancel_at_the_end(context):
+        async with context:
+            asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+
+    async def program(app, _counter, queue):
+        await queue.put("mail")
+        for context in app.lock("stock", ttl_s=30), queue.job(ttl_s=2):
+            await asyncio.wait([asyncio.create_task(cancel_at_the_end(context))])
+        await asyncio.sleep(4)
+        for context in app.lock("stock", timeout_s=1), queue.job(timeout_s=1):
+            try:
+                async with context:
+                    results.append("acquired")
+            except LeaseUnavailable:
+                results.append("unavailable")
+
+    def test(world):
+        start_all(world, library, program, idle, idle)
+        wait_for(lambda: len(results) == 2, "the program has not ended")
+
+    run(library, test)
+
+    assert ["acquired", "unavailable"] == results  # the lock is free, and the job is done
