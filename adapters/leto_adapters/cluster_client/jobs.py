@@ -2,7 +2,7 @@
 
 from leto.raft.configuration import MemberRole
 from leto.server.node_info import ListedMember, NodeInfo
-from leto.server.settings import VISITOR_PRIORITY
+from leto.server.settings import JOB_PRIORITY
 
 
 def is_database(info: NodeInfo) -> bool:
@@ -19,7 +19,7 @@ def list_jobs(info: NodeInfo) -> list[ListedMember]:
     return [
         member
         for member in (info.members if is_database(info) else ())
-        if (member.role, member.priority) == (MemberRole.LEARNER.value, VISITOR_PRIORITY)
+        if (member.role, member.priority) == (MemberRole.LEARNER.value, JOB_PRIORITY)
         and member.peer_address not in peers
     ]
 
