@@ -25,7 +25,7 @@ from benchmarks.support.processes import Failure
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 # The Makefile installs these.
-ETCD: Final = ROOT / "build" / "etcd" / "bin"
+ETCD: Final = ROOT / "build" / "etcd-trixie" / "usr" / "bin"
 POSTGRES: Final = ROOT / "build" / "postgres" / "bin"
 FRONTRUN: Final = ROOT / "build" / "frontrun"
 _PYSYNCOBJ: Final = ROOT / "build" / "pysyncobj"
@@ -84,7 +84,7 @@ def versions_of_peers() -> dict[str, str]:
     Raises:
         Failure: A program or package that a benchmark needs is missing.
     """
-    for program in ("redis-benchmark", "node"):
+    for program in ("redis-benchmark", "h2load", "node"):
         installed(program)
     return {
         "redis-server": _version_of_program(installed("redis-server")),

@@ -65,7 +65,7 @@ def list_parts(compiled: Path, plain: Path, *, is_trial: bool) -> list[Part]:
         *bugs,
     ]
     return [
-        part("speed.throughput", "--rounds 5", "--rounds 2 --scale 0.01"),
+        part("speed.throughput", "--rounds 5", "--rounds 2 --scale 0.01", "--require-etcd"),
         part(
             "speed.commands", "--rounds 5", "--rounds 2 --requests 300", *both, _only([*COMMANDS])
         ),

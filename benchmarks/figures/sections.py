@@ -12,7 +12,7 @@ from benchmarks.speed.database_peers import FILE, POSTGRES
 from benchmarks.speed.restart import Restarts
 from benchmarks.speed.search import OWN_TOOLS, PEERS, REAL_BUGS, Comparison, Search
 from benchmarks.speed.sessions import Sessions, Timing
-from benchmarks.speed.throughput import ETCD, LETO
+from benchmarks.speed.throughput import ETCD, LETO, ONE_KEY
 from benchmarks.support.picture import Bar, picture
 from benchmarks.support.report import REDIS, markdown_table, middle, seconds, with_range
 
@@ -81,7 +81,7 @@ def format_sections(header: Header, results: Mapping[str, Result]) -> dict[str, 
 def draw_charts(results: Mapping[str, Result]) -> dict[str, str]:
     """Return the SVG of each chart by the name of its file."""
     throughput = {
-        label: [Bar(name, _ratios(rates, name, REDIS)) for name in rates]
+        label: [Bar(name, _ratios(rates, name, REDIS)) for name in (LETO, REDIS)]
         for label, rates in _request_rates(results["throughput"]).items()
     }
     failover = {
@@ -150,12 +150,12 @@ def _throughput(throughput: Result) -> list[str]:
                 _label_of_load(comparison),
                 _typical(rates[LETO]),
                 with_range(_ratios(rates, LETO, REDIS)),
-                with_range(_ratios(rates, LETO, ETCD)) if ETCD in rates else "",
+                with_range(_ratios(rates, ONE_KEY, ETCD)) if ETCD in rates else "",
                 f"{sample['p50_ms']:.1f}/{sample['p99_ms']:.1f}",
             ]
         )
     headings = "", "Leto, per second", f"Leto / {REDIS}", "Leto / etcd", "Latency in ms, p50/p99"
-    chart = _chart("throughput.svg", "The rates of Leto and etcd, relative to redis-server")
+    chart = _chart("throughput.svg", "The rates of Leto, relative to redis-server")
     return [*chart, *markdown_table(headings, rows)]
 
 

@@ -1,9 +1,13 @@
 """Measure the throughput of a three-node cluster, compared with redis-server and etcd.
 
 The systems are Leto, optionally other installations of it (`--compiled`, `--earlier`), one
-redis-server that syncs every write, and three etcd nodes if etcd is installed. Clients connect to
-the leader. The systems alternate in each round, so that background load affects them equally, and
-the report shows each system's median round. All share this machine's processors and disk.
+redis-server that syncs every write, and three etcd nodes if etcd 3.5 or newer and h2load are
+installed. Clients connect to the leader. The systems alternate in each round, so that background
+load affects them equally, and the report shows each system's median round. All share this
+machine's processors and disk.
+
+etcd is reached through gRPC. Its client can only repeat one request, so Leto is measured again with
+that single key, and only these two are compared. gRPC has no pipelines.
 
 On a busy machine, the processor time per request is more stable than the requests per second.
 """
@@ -20,12 +24,10 @@ from pathlib import Path
 
 import attrs
 
-from benchmarks.support import etcd
+from benchmarks.support import etcd, etcd_grpc
 from benchmarks.support.client import HOST
 from benchmarks.support.cluster import (
-    ETCD_PACKAGE,
     Cluster,
-    has_etcd,
     installed,
     redis_server,
     scratch_directory,
@@ -44,6 +46,8 @@ SYNCS = 200
 SYNC_BYTES = 4096
 LETO, COMPILED, REDIS, ETCD = "Leto", "Leto, compiled", "redis-server", "etcd"
 EARLIER = "Leto, earlier"
+ONE_KEY = "Leto, one key"  # under the same load as etcd
+_KEY, _VALUE = "key:000000000000", "x" * VALUE_BYTES
 
 
 @attrs.frozen
@@ -112,9 +116,14 @@ class Comparison:
     rates: Mapping[str, Sequence[float]]  # by system, the requests per second of each round
 
     def ratios(self, system: str) -> list[float]:
-        """Return a system's throughput in each round, divided by redis-server's."""
-        pairs = zip(self.rates[system], self.rates[REDIS], strict=True)
+        """Return a system's throughput in each round, divided by that of its peer."""
+        pairs = zip(self.rates[system], self.rates[peer_of(system)], strict=True)
         return [rate / reference for rate, reference in pairs]
+
+
+def peer_of(system: str) -> str:
+    """Return the peer that gets the same keys as a system. A peer is its own."""
+    return ETCD if system in {ONE_KEY, ETCD} else REDIS
 
 
 @attrs.frozen(kw_only=True)
@@ -129,14 +138,14 @@ class Throughput:
 
     def lines(self) -> Sequence[str]:
         """Format a row for each command, load and system."""
-        header = ("", "", "req/s", "p50/p99 ms", "vs redis", "leader us", "follower us")
+        header = ("", "", "req/s", "p50/p99 ms", "vs peer", "leader us", "follower us")
         rows = [
             (
                 f"{each.command} {each.load.label}",
                 system,
                 f"{sample.requests_per_s:,.0f}",
                 f"{sample.p50_ms:.2f}/{sample.p99_ms:.2f}",
-                "" if system == REDIS else with_range(each.ratios(system)),
+                "" if system == peer_of(system) else with_range(each.ratios(system)),
                 f"{sample.leader_us:,.0f}",
                 "" if sample.follower_us is None else f"{sample.follower_us:,.0f}",
             )
@@ -148,7 +157,7 @@ class Throughput:
             f"values of {VALUE_BYTES} bytes, {KEYS} keys, median of {self.rounds} rounds;",
             "processor time per request on the leader and on a follower.",
             f"An fdatasync of {SYNC_BYTES} bytes takes {self.fdatasync_ms:.2f} ms here.",
-            *([self.missing] if self.missing else []),
+            self.missing or f'The peer of "{ONE_KEY}" is etcd through gRPC, with the same key.',
             *table(header, rows),
         ]
 
@@ -158,7 +167,9 @@ class Throughput:
             "Requests per second, relative to one redis-server that syncs every write",
             {
                 f"{each.command}, {each.load.label}": [
-                    Bar(system, each.ratios(system)) for system in each.rates if system != REDIS
+                    Bar(system, each.ratios(system))
+                    for system in each.rates
+                    if system != REDIS and peer_of(system) == REDIS
                 ]
                 for each in self.comparisons
             },
@@ -174,21 +185,25 @@ def measure(
     others: Mapping[str, Path | None],
 ) -> Throughput:
     """Start all systems, and compare them for each load and command."""
+    missing = etcd_grpc.describe_missing()
     with contextlib.ExitStack() as running:
         scratch = running.enter_context(scratch_directory(parent))
         fdatasync_ms = time_fdatasync(scratch)
-        systems = {LETO: _leto(running.enter_context(three_nodes(scratch, leto=leto)))}
+        cluster = running.enter_context(three_nodes(scratch, leto=leto))
+        systems = {LETO: _leto(cluster, redis_benchmark)}
         for name, program in others.items():
             if program is not None:
                 folder = running.enter_context(scratch_directory(parent))
-                systems[name] = _leto(running.enter_context(three_nodes(folder, leto=program)))
+                other = running.enter_context(three_nodes(folder, leto=program))
+                systems[name] = _leto(other, redis_benchmark)
         redis = running.enter_context(redis_server(scratch))
         systems[REDIS] = System(execute=partial(redis_benchmark, redis.port), asked=redis.program)
-        if has_etcd():
+        if not missing:
             nodes = running.enter_context(etcd.three_etcd_nodes(scratch))
             leader = next(node for node in nodes if node.leads)
+            systems[ONE_KEY] = _leto(cluster, _ask_for_one_key)
             systems[ETCD] = System(
-                execute=partial(_ask_etcd, leader.port),
+                execute=partial(_ask_etcd, leader, scratch),
                 asked=leader.program,
                 others=[node.program for node in nodes if node is not leader],
             )
@@ -199,14 +214,14 @@ def measure(
         comparisons=tuple(comparisons),
         rounds=rounds,
         fdatasync_ms=fdatasync_ms,
-        missing="" if has_etcd() else f"etcd is not installed: apt-get install {ETCD_PACKAGE}",
+        missing=missing,
     )
 
 
-def _leto(cluster: Cluster) -> System:
+def _leto(cluster: Cluster, client: Callable[[int, str, Load], Sample]) -> System:
     leader = cluster.leader
     return System(
-        execute=partial(redis_benchmark, leader.port),
+        execute=partial(client, leader.port),
         asked=leader.program,
         others=[node.program for node in cluster.nodes if node is not leader],
     )
@@ -216,7 +231,7 @@ def _compare(systems: Mapping[str, System], command: str, load: Load, rounds: in
     asked = {
         name: system
         for name, system in systems.items()
-        if name != ETCD or load.pipeline == 1  # the etcd client does not pipeline
+        if peer_of(name) != ETCD or load.pipeline == 1
     }
     in_turns = [
         {name: system.measure(command, load) for name, system in asked.items()}
@@ -266,24 +281,18 @@ def run_redis_benchmark(port: int, load: Load, further_arguments: Sequence[str])
     )
 
 
-def _ask_etcd(port: int, command: str, load: Load) -> Sample:
-    """Run a load through etcd's HTTP gateway, whose overhead is included in the result."""
-    value = "x" * VALUE_BYTES
-    began = time.perf_counter()
-    taken_s = etcd.ask_many(
-        port,
-        clients=load.clients,
-        requests=load.requests,
-        request_of=lambda number: (
-            etcd.put(f"key:{number % KEYS:012}", value, keep=True)
-            if command == "SET"
-            else etcd.get(f"key:{number % KEYS:012}")
-        ),
-    )
-    passed_s = time.perf_counter() - began
-    taken_ms = sorted(each * 1000 for each in taken_s)
+def _ask_for_one_key(port: int, command: str, load: Load) -> Sample:
+    words = [command, _KEY, _VALUE] if command == "SET" else [command, _KEY]
+    return run_redis_benchmark(port, load, words)
+
+
+def _ask_etcd(leader: etcd.EtcdNode, scratch: Path, command: str, load: Load) -> Sample:
+    """Write the one key, or read what the preceding load has written."""
+    client = etcd_grpc.Client(leader, scratch, load.clients, load.requests, ONE_RUN_WITHIN_S)
+    repeat = client.put if command == "SET" else client.get
+    rate, taken_ms = repeat(_KEY.encode(), _VALUE.encode())
     return Sample(
-        requests_per_s=load.requests / passed_s,
+        requests_per_s=rate,
         p50_ms=taken_ms[len(taken_ms) // 2],
         p99_ms=taken_ms[len(taken_ms) * 99 // 100],
     )
@@ -321,10 +330,13 @@ def main() -> int:
     flags.add_argument(
         "--svg", type=Path, metavar="PATH", help="write a chart of the ratios to this file"
     )
+    flags.add_argument("--require-etcd", action="store_true", help="fail if etcd is left out")
     arguments = flags.parse_args()
     loads = [load.scaled(arguments.scale) for load in (LOADS[-1:] if arguments.quick else LOADS)]
 
     def measure_and_draw() -> Throughput:
+        if arguments.require_etcd and (missing := etcd_grpc.describe_missing()):
+            raise Failure(missing)
         result = measure(
             arguments.directory,
             rounds=arguments.rounds,

@@ -27,8 +27,11 @@ from benchmarks.support.client import (
 from benchmarks.support.processes import Failure, Program, free_ports, wait_until
 
 NODES = 3
-ETCD_PACKAGE: Final = "etcd-server"
-_PACKAGES: Final = {"redis-benchmark": "redis-tools", "etcd": ETCD_PACKAGE}
+_PACKAGES: Final = {
+    "redis-benchmark": "redis-tools",
+    "etcd": "etcd-server",
+    "h2load": "nghttp2-client",
+}
 READY_WITHIN_S = 60.0  # a restarting node may have to load a million keys
 ASK_WITHIN_S = 1.0
 

@@ -1,17 +1,15 @@
 """A three-node etcd cluster with default settings, on free ports of 127.0.0.1.
 
-All requests go through etcd's HTTP gateway, so no gRPC client is needed.
+The requests of this module go through etcd's HTTP gateway. That is too slow for a comparison of
+throughput, which uses `etcd_grpc`.
 """
 
-import asyncio
 import base64
 import contextlib
 import json
-import re
-import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from pathlib import Path
 from typing import cast
 
@@ -19,7 +17,7 @@ import attrs
 
 from benchmarks.support.client import HOST
 from benchmarks.support.cluster import NODES, READY_WITHIN_S, installed
-from benchmarks.support.processes import Failure, Program, free_ports, wait_until
+from benchmarks.support.processes import Program, free_ports, wait_until
 
 ASK_WITHIN_S = 1.0
 
@@ -44,6 +42,12 @@ class EtcdNode:
         """True if the node serves a linearizable read."""
         return "header" in self._post("/v3/kv/range", {"key": _encoded("a")})
 
+    @property
+    def revision(self) -> int:
+        """The revision of the cluster's data, which each write increases by one."""
+        reply = self._post("/v3/kv/range", {"key": _encoded("a")})
+        return int(cast("dict[str, str]", reply.get("header", {})).get("revision", 0))
+
     def _post(self, path: str, content: dict[str, str]) -> dict[str, object]:
         """Send a POST request, and return the JSON response, or an empty dict on failure."""
         request = urllib.request.Request(
@@ -67,36 +71,6 @@ def put(key: str, value: str, *, keep: bool = False) -> bytes:
 def get(key: str) -> bytes:
     """Encode an HTTP request for a linearizable read."""
     return _request("range", {"key": _encoded(key)}, keep=True)
-
-
-def ask_many(
-    port: int, *, clients: int, requests: int, request_of: Callable[[int], bytes]
-) -> list[float]:
-    """Send requests from concurrent clients without pipelining; return each latency in seconds.
-
-    Raises:
-        Failure: A response was not a success.
-    """
-    numbers, taken_s = iter(range(requests)), list[float]()
-
-    async def ask() -> None:
-        reader, writer = await asyncio.open_connection(HOST, port)
-        for number in numbers:
-            began = time.perf_counter()
-            writer.write(request_of(number))
-            head = await reader.readuntil(b"\r\n\r\n")
-            length = re.search(rb"Content-Length: (\d+)", head)
-            if not head.startswith(b"HTTP/1.1 200") or length is None:
-                raise Failure(f"unexpected response from etcd: {head!r}")
-            await reader.readexactly(int(length[1]))
-            taken_s.append(time.perf_counter() - began)
-        writer.close()
-
-    async def ask_all() -> None:
-        await asyncio.gather(*(ask() for _ in range(clients)))
-
-    asyncio.run(ask_all())
-    return taken_s
 
 
 def _request(name: str, content: dict[str, str], *, keep: bool) -> bytes:

@@ -45,6 +45,7 @@ def as_json(result):
 
 def throughput_result():
     rates = {"Leto": [100, 300, 200], REDIS: [1000, 600, 800], "etcd": [50, 50, 50]}
+    rates[throughput.ONE_KEY] = [150, 250, 350]
     samples = {"Leto": throughput.Sample(requests_per_s=200, p50_ms=1, p99_ms=2)}
     comparisons = [
         throughput.Comparison(command=command, load=load, samples=samples, rates=rates)
@@ -113,6 +114,11 @@ def test_a_ratio_compares_each_round_with_the_same_round_of_the_peer(results):
     # 100 / 1000, 300 / 600 and 200 / 800
     assert "| SET, 50 clients | 200 | 0.25 (0.10 to 0.50) |" in sections["throughput"]
     assert "| 200 | 0.25 (0.10 to 0.50) times one redis-server" in sections["summary"]
+
+
+def test_etcd_is_compared_only_with_the_run_that_has_its_key(results):
+    assert "| 5.00 (3.00 to 7.00) |" in format_sections(HEADER, results)["throughput"]
+    assert "etcd" not in draw_charts(results)["throughput.svg"]
 
 
 def test_the_tools_are_compared_with_one_budget_on_the_bugs_that_all_can_run(results):
