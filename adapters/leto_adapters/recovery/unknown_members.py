@@ -22,7 +22,7 @@ from leto_adapters.recovery.observations import (
     RunningNode,
     Shard,
 )
-from leto_adapters.recovery.plan import Connect, Phase, Plan, Rebuild, SetAside, Start, Wait
+from leto_adapters.recovery.plan import Connect, Phase, Plan, Rebuild, SetAside, Start, Stop, Wait
 from leto_adapters.recovery.shards import with_report
 
 _OUTDATED_ADDRESS: Final = (
@@ -82,7 +82,7 @@ def plan_unknown_members(plan: Plan, shards: Sequence[Shard], observations: Obse
         return Plan()
     addresses = find_unknown_addresses(shards, observations)
     if any(isinstance(step, Rebuild | Connect) for step in plan.steps):
-        return _exclude(addresses, observations)
+        return _exclude(addresses, observations) + _stop_empty_nodes(plan, shards, observations)
     if plan.needs or not all(_is_ready_for_nodes(shard, observations) for shard in shards):
         return Plan(problems=tuple([observations.silent[address] for address in addresses]))
     waits = [
@@ -90,7 +90,34 @@ def plan_unknown_members(plan: Plan, shards: Sequence[Shard], observations: Obse
         for node in _find_unlisted_nodes(shards, observations)
         if node.state is not NodeState.INTACT
     ]
-    return Plan(steps=tuple(waits)) + _rejoin(addresses, shards, observations)
+    starts = _start_local_nodes(shards, observations)
+    return Plan(steps=tuple(waits)) + _rejoin(addresses, shards, observations) + starts
+
+
+def _stop_empty_nodes(plan: Plan, shards: Sequence[Shard], observations: Observations) -> Plan:
+    """Return the plan to stop the waiting nodes, which would join whichever shard serves first."""
+    if len(shards) == 1 or not any(isinstance(step, Rebuild) for step in plan.steps):
+        return Plan()
+    stops = [
+        Stop(place_of(with_report(Node(name=node.name), shards[0], observations), observations))
+        for node in _find_unlisted_nodes([*shards, *plan.shards], observations)
+        if node.state is NodeState.EMPTY
+    ]
+    return Plan(steps=tuple(stops))
+
+
+def _start_local_nodes(shards: Sequence[Shard], observations: Observations) -> Plan:
+    """Return the plan to start this host's node, whose addresses do not count as unknown ones."""
+    if not observations.own_addresses:
+        return Plan()
+    known = {name for shard in shards for name in shard.names}
+    known |= {node.name for node in observations.running}
+    names = sorted(observations.local_directories.keys() - known)
+    places = [place_of(Node(name=name), observations) for name in names]
+    return Plan(
+        problems=tuple([f"{name} has not joined again" for name in names]),
+        steps=tuple([Start(place, Phase.REJOIN) for place in places]),
+    )
 
 
 def _exclude(addresses: Sequence[str], observations: Observations) -> Plan:

@@ -213,3 +213,31 @@ def test_no_node_joins_until_the_data_of_every_shard_has_been_provided(new_site,
     site.paths.append(str(other))
     assert "recovered" == site.recover()["result"]
     assert [["id1", "id2", "id3"], ["id4", "id5", "id6"]] == members(site)
+
+
+@pytest.mark.extended
+def test_waiting_nodes_are_stopped_so_that_they_do_not_join_the_first_restored_shard(new_site):
+    site = new_site(2, 2)
+    site.back_up()
+    lose_all(site, "id1", running=["id3"])
+    site.local_names = set()
+
+    assert "Stop id3" == site.plan()["steps"][0]["text"]
+    assert "recovered" == site.recover()["result"]
+    assert [["id1", "id2"], ["id3", "id4"]] == members(site)
+
+
+@pytest.mark.extended
+def test_the_local_node_joins_too_if_it_is_not_the_first_of_a_shard(new_site, monkeypatch):
+    site = new_site(2, 2)
+    site.back_up()
+    lose_all(site, "id1")
+    build_observer, own = recover._build_observer, frozenset({address(site.named("id1"))})
+    monkeypatch.setattr(
+        recover,
+        "_build_observer",
+        lambda *arguments: attrs.evolve(build_observer(*arguments), own_addresses=own),
+    )
+
+    assert "recovered" == site.recover()["result"]
+    assert [["id1", "id2"], ["id3", "id4"]] == members(site)
