@@ -153,3 +153,20 @@ def test_after_a_rollback_the_state_before_a_split_is_not_offered(split_site):
     site.paths, site.local_names = list(map(str, site.archive.glob("id2-*"))), set()
 
     assert [] == site.plan()["notes"]
+
+
+@pytest.mark.extended
+def test_a_node_that_moved_in_a_split_is_not_restored_into_both_shards(split_site):
+    site = split_site
+    site.archive_all()
+    for machine in site.machines:
+        site.wipe(machine)
+    site.paths, site.local_names = list(map(str, site.archive.glob("id2-*"))), {"id2"}
+
+    result = site.recover()
+
+    assert "refused" == result["result"]
+    assert "pass a newer archive or backup of that shard" in result["needs"][0]
+    site.paths.append(str(site.archive))
+    assert "recovered" == site.recover()["result"]
+    assert [0, 1, 2, 4] == site.read(0, 5)  # 4 is from after the split

@@ -147,6 +147,7 @@ def test_a_damaged_node_does_not_show_the_members_either(new_site):
     assert ["127.0.0.1:2379", "127.0.0.1:3379"] == site.plan()["must_be_stopped"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "archivers, names",
     [(1, ["127.0.0.1:2379", "127.0.0.1:3379", "id1"]), (3, ["id1", "id2", "id3"])],
