@@ -28,7 +28,7 @@ from leto.server.host.host import Host
 from leto.server.host.timers import Timer
 from leto.server.log import errors
 from leto.server.log.log import ReplicatedLog
-from leto.server.log.pending import PendingRead, PendingWrite, ReplyHook
+from leto.server.log.pending import PendingWrite, ReplyHook
 from leto.steps import ELEMENTS_AT_ONCE, Steps, run_steps
 
 _SWEEP_INTERVAL_US: Final = 15_000_000  # longer than a write may take to enter the log
@@ -40,7 +40,7 @@ class ExecBarrier(PendingWrite):
 
     __slots__ = ("_end_watch", "_transaction", "_watch")
 
-    timeout_error = PendingRead.timeout_error  # the client's transaction has not been sent
+    timeout_error = errors.READ_TIMED_OUT  # the client's transaction has not been sent
 
     def __init__(
         self,
