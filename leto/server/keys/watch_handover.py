@@ -38,9 +38,7 @@ _EXEC: Final = (b"EXEC",)
 class ExecBarrier(PendingWrite):
     """The transaction without commands that holds back an EXEC. Its client gets no reply."""
 
-    __slots__ = ("_end_watch", "_transaction", "_watch")
-
-    timeout_error = errors.READ_TIMED_OUT  # the client's transaction has not been sent
+    __slots__ = ("_end_watch", "_transaction", "_watch", "timeout_error")
 
     def __init__(
         self,
@@ -51,6 +49,7 @@ class ExecBarrier(PendingWrite):
     ) -> None:
         super().__init__(client, [_EXEC], now)  # until the watched keys are encoded
         self.sent_commands = [_EXEC]
+        self.timeout_error = errors.READ_TIMED_OUT  # the client's transaction has not been sent
         self._watch = client.watch
         self._transaction = transaction
         self._end_watch = end_watch
