@@ -133,7 +133,6 @@ def _is_enum(definition: Definition) -> bool:
 def _render_module(module: griffe.Module, names: dict[str, list[str]]) -> str:
     """Return the Markdown page of `module`, with a mkdocstrings directive for each name."""
     blocks = [
-        "---\nsearch: {boost: 0.1}\n---",  # a search lists the manual's pages first
         f"# `{module.path}`",
         _directive(module.path, show_root_heading=False, members=[]),
     ]
