@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class Protection:
-    """What the ports of a node require of other machines.
+    """The requirements of a node's ports for other machines.
 
     Attributes:
         certificate_ports: The ports that admit only those who present a certificate.
