@@ -294,3 +294,13 @@ def test_a_random_key_of_many_is_found_without_looking_at_all():
 
     assert keyspace.sample_key(keyspace.next_prng()) in seen
     assert len(seen) < keyspace.key_count // 2
+
+
+@pytest.mark.parametrize("count", [1, 40, 5_000])
+@pytest.mark.parametrize("cursor", [0, 63, 9_000, BUCKET_COUNT - 1, BUCKET_COUNT, 2**64 - 1])
+def test_a_scan_in_steps_finds_what_a_scan_finds(keyspace, monkeypatch, cursor, count):
+    monkeypatch.setattr(module, "_SCANNED_PER_STEP", 100)  # so steps end inside of rows
+    for number in range(300):  # so some rows are empty
+        keyspace.put(b"%d" % number, b"value")
+
+    assert keyspace.scan(cursor, count) == run_steps(keyspace.scan_in_steps(cursor, count))
