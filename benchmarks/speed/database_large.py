@@ -16,7 +16,7 @@ import attrs
 from benchmarks.support import report
 from benchmarks.support.client import Client
 from benchmarks.support.database_hosts import open_database, query, three_hosts
-from leto_adapters.runtime.driver import process_use
+from leto_adapters.runtime.resources import process_use
 
 ROW_BYTES = 1000
 MEMORY_MAX_BYTES = 300_000_000

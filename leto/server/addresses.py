@@ -4,7 +4,7 @@ This module also recognises wildcard and loopback hosts. It never does a DNS loo
 """
 
 from functools import lru_cache
-from ipaddress import AddressValueError, IPv6Address, ip_address
+from ipaddress import AddressValueError, IPv4Address, IPv6Address, ip_address
 
 import attrs
 
@@ -30,11 +30,7 @@ class Address:
     @property
     def is_hostname(self) -> bool:
         """True if the host is a name, resolved on each dial, and not an IP address."""
-        try:
-            ip_address(self.host.partition("%")[0])
-        except ValueError:
-            return True
-        return False
+        return _parse_ip(self.host.partition("%")[0]) is None
 
     @property
     def is_loopback(self) -> bool:
@@ -83,11 +79,17 @@ def is_loopback_address(text: str) -> bool:
     return address is not None and address.is_loopback
 
 
-@lru_cache(maxsize=1024)  # each new connection asks, and `ip_address` is slow
-def _is_loopback_host(host: str) -> bool:
+@lru_cache(maxsize=1024)  # INFO asks for each member, and `ip_address` is slow
+def _parse_ip(host: str) -> IPv4Address | IPv6Address | None:
     try:
-        address = ip_address(host)
+        return ip_address(host)
     except ValueError:
+        return None
+
+
+@lru_cache(maxsize=1024)  # each new connection asks
+def _is_loopback_host(host: str) -> bool:
+    if (address := _parse_ip(host)) is None:
         return host.lower() == "localhost"
     # Only some versions of Python look into an address such as ::ffff:127.0.0.1 by themselves.
     mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None

@@ -211,7 +211,7 @@ def _gauge_values(
         server.disk_space.time_until_full_us,
         server.certificate_expires_at_ms,
     )
-    usage = server.process_usage() if server.process_usage is not None else None
+    usage = server.measure_process()
     yield "leto_ready", is_serving(conditions)
     last_repair = server.repair_state.last
     yield "leto_repairs", server.repair_state.count

@@ -1,4 +1,4 @@
-"""The limits on this process's memory and open files.
+"""This process's use of the processor and of memory, and its limits on memory and open files.
 
 The memory limit is the physical memory, or less if a container, systemd's `MemoryMax=` or
 `MemoryHigh=`, or `ulimit -v` restricts it.
@@ -7,16 +7,22 @@ The memory limit is the physical memory, or less if a container, systemd's `Memo
 import ctypes
 import os
 import resource
-from collections.abc import Callable, Iterator
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
+from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Final, NamedTuple
 
 from leto.raft.types import Micros
+from leto.server import server_loop
 from leto.server.world import ProcessUsage
 
 _CGROUPS: Final = Path("/sys/fs/cgroup")
 _OWN_CGROUPS: Final = Path("/proc/self/cgroup")
+_OWN_MAPPINGS: Final = Path("/proc/self/statm")
 # Above memory.high, the kernel throttles a process so much that a node is as good as dead.
 _V2_LIMIT_FILES: Final = ("memory.max", "memory.high")
 _FILES_ON_MACOS: Final = 10_240  # OPEN_MAX; macOS rejects more despite an unlimited hard limit
@@ -24,9 +30,37 @@ _TRIMMED_SHARE: Final = 0.8  # of the memory limit
 _TRIM_INTERVAL_US: Final = 1_000_000
 
 
+class _Mappings(NamedTuple):
+    total_bytes: int
+    resident_bytes: int
+
+
+def process_use() -> ProcessUsage:
+    """Return this process's CPU and memory use. Without /proc, report peak memory as resident.
+
+    `ru_maxrss` is in bytes on macOS and in KiB elsewhere. The `own_` times are those of the calling
+    thread alone, where the system reports them.
+    """
+    process_usage = resource.getrusage(resource.RUSAGE_SELF)
+    thread_usage = resource.getrusage(getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF))
+    peak_bytes = process_usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+    resident_bytes = _measure_mappings().resident_bytes or peak_bytes
+    return ProcessUsage(
+        process_id=os.getpid(),
+        resident_bytes=resident_bytes,
+        user_us=int(process_usage.ru_utime * 1_000_000),
+        system_us=int(process_usage.ru_stime * 1_000_000),
+        memory_max_bytes=min([*_own_limits(), *_cgroup_limits_in(int(time.monotonic()))]),
+        peak_bytes=max(resident_bytes, peak_bytes),
+        own_user_us=int(thread_usage.ru_utime * 1_000_000),
+        own_system_us=int(thread_usage.ru_stime * 1_000_000),
+        is_compiled=server_loop.__file__.endswith(tuple(EXTENSION_SUFFIXES)),
+    )
+
+
 def memory_bytes() -> int:
     """Return the memory that this process may use: the lowest of all limits."""
-    return min(_memory_limits())
+    return min([*_own_limits(), *_cgroup_limits()])
 
 
 def available_memory_bytes() -> int:
@@ -43,24 +77,38 @@ def available_memory_bytes() -> int:
     return min(amounts)
 
 
-def _memory_limits() -> Iterator[int]:
-    """Yield each memory limit in bytes: physical memory, address space, and cgroups."""
+def _own_limits() -> Iterator[int]:
+    """Yield the physical memory, and what a limit on the address space leaves, in bytes."""
     yield os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     address_space, _ = resource.getrlimit(resource.RLIMIT_AS)
     if address_space != resource.RLIM_INFINITY:
-        yield address_space - _reserved_bytes()
+        # Thread stacks and libraries are mapped, but mostly not resident.
+        mappings = _measure_mappings()
+        yield address_space - (mappings.total_bytes - mappings.resident_bytes)
+
+
+def _cgroup_limits() -> Iterator[int]:
+    """Yield the memory limit of each cgroup of this process, in bytes."""
     for file in cgroup_limit_files(_OWN_CGROUPS, _CGROUPS):
         with suppress(OSError, ValueError):  # the file is missing, or contains "max"
             yield int(file.read_text())
 
 
-def _reserved_bytes() -> int:
-    """Return the size of mapped but non-resident memory, such as thread stacks and libraries."""
+@lru_cache(maxsize=1)
+def _cgroup_limits_in(_second: int) -> Sequence[int]:
+    """Read the limits once in each second, because that takes longer than the rest of INFO."""
+    return list(_cgroup_limits())
+
+
+def _measure_mappings() -> _Mappings:
+    """Return the sizes of this process's memory mappings, which are 0 without /proc."""
     try:
-        pages, resident_pages, *_ = map(int, Path("/proc/self/statm").read_text().split())
+        with _OWN_MAPPINGS.open("rb", buffering=0) as file:
+            pages, resident_pages, *_ = file.read().split()
     except OSError:
-        return 0
-    return (pages - resident_pages) * resource.getpagesize()
+        return _Mappings(0, 0)
+    page_bytes = resource.getpagesize()
+    return _Mappings(int(pages) * page_bytes, int(resident_pages) * page_bytes)
 
 
 def cgroup_limit_files(own_cgroups: Path, cgroups: Path) -> Iterator[Path]:

@@ -8,8 +8,12 @@ import sys
 import attrs
 import pytest
 
-from leto_adapters.runtime.driver import process_use
-from leto_adapters.runtime.resources import HeapTrimmer, cgroup_limit_files, raise_file_limit
+from leto_adapters.runtime.resources import (
+    HeapTrimmer,
+    cgroup_limit_files,
+    process_use,
+    raise_file_limit,
+)
 from tests.support.macos import is_linux
 
 

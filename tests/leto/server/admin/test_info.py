@@ -1,6 +1,7 @@
 """INFO and ROLE."""
 
 import re
+from itertools import count
 from unittest import mock
 
 import attrs
@@ -9,6 +10,7 @@ import pytest
 from leto.resp import OK
 from leto.server.admin import info
 from leto.server.node_info import NodeInfo, parse_info
+from leto.server.world import ProcessUsage
 
 
 def fields(client, sections=""):
@@ -208,3 +210,17 @@ def test_a_shared_reply_keeps_its_place_among_each_clients_requests(world):
     assert (False, True, 1) == (b"db0:keys=1" in before, b"db0:keys=1" in after, deleted)
     keyspace, cluster, pong = other.received()
     assert (before, b"# Cluster", "PONG") == (keyspace, cluster.split(b"\r\n")[0], pong.text)
+
+
+def test_each_info_measures_the_process_once(world):
+    node = world.founded()
+    client, sizes = world.client(node), count(1)
+    node.server.status.process_usage = lambda: ProcessUsage(
+        process_id=1, resident_bytes=next(sizes), user_us=0, system_us=0
+    )
+
+    first = int(fields(client)["used_memory_rss"])
+    world.run(1)
+    second = int(fields(client)["used_memory_rss"])
+
+    assert first + 1 == second
