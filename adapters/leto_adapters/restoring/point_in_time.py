@@ -53,6 +53,11 @@ class State:
         return samples[-1] if samples else self.base.sample
 
     @property
+    def has_time_of_backup(self) -> bool:
+        """True if that time is when the base was saved, by a node that may have been behind."""
+        return bool(self.base.unix_ms) and self.last_command == self.base.sample
+
+    @property
     def correction_ms(self) -> int:
         """The offset from timestamps to Unix time at that position, or 0 if it is unknown."""
         known = self.last_command

@@ -55,9 +55,10 @@ def describe_size(history: History) -> str:
     return next(filter(None, (copy.describe_size() for copy in history.copies)), "unknown size")
 
 
-def describe_entry(index: Index, unix_ms: int) -> str:
-    """Name an entry, with its time if that is known."""
-    return f"entry {index}" + (f", written at {format_time(unix_ms)}" if unix_ms else "")
+def describe_entry(index: Index, unix_ms: int, *, is_backup: bool = False) -> str:
+    """Name an entry, with its time if that is known. A backup knows only when it was saved."""
+    verb = "saved" if is_backup else "written"
+    return f"entry {index}" + (f", {verb} at {format_time(unix_ms)}" if unix_ms else "")
 
 
 def describe_entries_after(history: History, kept_index: Index) -> str:

@@ -52,7 +52,9 @@ class Staged:
     notes: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        return f"{self.contents}, up to {describe_entry(self.state.index, self.unix_ms)}"
+        is_backup = self.state.source.medium is Medium.BACKUP
+        entry = describe_entry(self.state.index, self.unix_ms, is_backup=is_backup)
+        return f"{self.contents}, up to {entry}"
 
 
 def stage(state: State, directory: Path) -> Staged:
