@@ -92,18 +92,19 @@ def test_nothing_is_missing_after_the_switch_though_the_link_was_cut(source, new
 @pytest.mark.parametrize(
     "source", [("--rename-command", "PSYNC", "")], indirect=True, ids=["no PSYNC"]
 )
-def test_keys_are_copied_one_by_one_where_nobody_may_follow(source, new_node):
+def test_a_server_that_cannot_be_followed_is_not_copied_while_it_takes_writes(source, new_node):
     node = new_node("id1")
     start(node)
     fill(source)
     port = source.connection_pool.connection_kwargs["port"]
 
     with followed(port, node) as importer:
-        told, result = importer.stderr.read(), importer.stdout.read()
+        told, exit_code = importer.stderr.read(), importer.wait(60)
 
+    assert 1 == exit_code
     assert "does not allow replication (ERR unknown command 'PSYNC'" in told
-    assert "12 keys read, 0 missing" in result
-    assert contents(source) == contents(redis.Redis(port=node.port))
+    assert "repeat this command without --follow" in told
+    assert 0 == node.execute("DBSIZE")
 
 
 @pytest.mark.parametrize("number, exit_code", [(signal.SIGINT, 1), (signal.SIGTERM, 143)])

@@ -88,7 +88,6 @@ class LiveImport:
         """Copy all data, then replicate writes until the operator's switchover succeeds.
 
         Raises:
-            PsyncRejected: A server does not allow replication. Nothing has been written.
             Failed: The import cannot continue.
         """
         with _listen_for_switch_request() as switch_request:

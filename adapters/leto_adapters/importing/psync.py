@@ -38,10 +38,6 @@ _TRANSIENT_ERRORS_AFTER_SYNC: Final = (
 )  # the source lost its own master
 
 
-class PsyncRejected(Failed):
-    """The error for a server that does not allow PSYNC."""
-
-
 class ReplicationLink:
     """A replication link to one Redis server.
 
@@ -76,8 +72,7 @@ class ReplicationLink:
         """Connect, perform the handshake, and start the receiving thread.
 
         Raises:
-            PsyncRejected: The server does not allow replication.
-            Failed: The server is unreachable, or authentication failed.
+            Failed: The server is unreachable, or rejects the login or the replication.
         """
         try:
             client = self._connect()
@@ -148,7 +143,7 @@ class ReplicationLink:
 
         Raises:
             Unreachable: The server cannot serve a replica at the moment.
-            PsyncRejected: The server does not allow replication.
+            Failed: The server does not allow replication.
         """
         client.execute("REPLCONF", "listening-port", _NO_PORT)
         client.execute("REPLCONF", "capa", "eof", "capa", "psync2")
@@ -178,7 +173,10 @@ class ReplicationLink:
             self._replication_id, self.stream_start_offset = tokens[1].encode(), int(tokens[2])
             self._received_bytes, self._has_received_snapshot = 0, False
         else:
-            raise PsyncRejected(f"{client.address} does not allow replication ({line[1:].strip()})")
+            raise Failed(
+                f"{client.address} does not allow replication ({line[1:].strip()}). To copy its"
+                " keys one by one, stop all writes to it, and repeat this command without --follow"
+            )
 
     # --- the snapshot and the command stream ---------------------------------------------
 
