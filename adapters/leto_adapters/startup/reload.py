@@ -114,8 +114,7 @@ def _warn_of_unintended_secrets(secrets: tuple[str, ...]) -> None:
         logs.log(
             LogLevel.WARNING,
             "the secret is only white space",
-            remedy="put a real secret on the next line of the secret file on all nodes, and wait a"
-            " minute. Then delete the blank line on all nodes, and restart none for a minute",
+            remedy="use a long random text instead",
         )
     if any(secret.lstrip().startswith(("#", "//", ";")) for secret in secrets):
         logs.log(
