@@ -68,6 +68,17 @@ def test_a_founder_that_waits_to_log_its_password_names_the_wait(world, founder)
     assert client.execute("SET a 1").message.startswith("CLUSTERDOWN no second node has the data")
 
 
+def test_a_long_wait_does_not_pile_up_requests_for_the_password(world, machines, founder):
+    restart(founder, requirepass="word", secret="a secret")
+    world.run(30_000)
+
+    restart(machines[1], requirepass="word", secret="a secret")
+    world.run_until(lambda: not founder.node.status.access_control.are_users_unchanged)
+    world.run(100)
+
+    assert founder.node.status.applier.commands_applied < 5
+
+
 def test_a_write_is_acknowledged_as_soon_as_a_second_node_votes(world, machines, founder):
     client = world.client(founder)
     client.send("SET a 1")
@@ -110,10 +121,12 @@ def test_a_learner_is_no_second_voter(world, machines, founder):
     assert world.client(founder).execute("SET a 1").message.startswith("CLUSTERDOWN no second")
 
 
-def test_a_founder_does_not_wait_if_all_other_nodes_are_learners(world, machines, founder):
+@pytest.mark.parametrize("priority", [None, 0])
+def test_a_founder_does_not_wait_if_all_other_nodes_are_learners(
+    world, machines, founder, priority
+):
     for machine in machines[1:]:
-        machine.settings = attrs.evolve(machine.settings, role=MemberRole.LEARNER)
-        machine.start()
+        restart(machine, role=MemberRole.LEARNER, priority=priority)
     world.run_until(lambda: len(founder.raft.committed_configuration.members) == 3)
 
     assert OK == world.client(founder).execute("SET a 1")
