@@ -484,6 +484,25 @@ def test_the_slow_log_and_monitor_show_no_password(world, line):
     assert "hunter2" not in entries
 
 
+@pytest.mark.parametrize(
+    "rules, is_allowed",
+    [
+        ("+@all -sync -psync", False),
+        ("+@all -sync -raft|recover", False),
+        ("+@all", True),
+        ("+@all -sync +raft|backup", True),
+        ("+raft", True),
+    ],
+)
+def test_a_rule_that_denies_sync_also_denies_a_backup(world, rules, is_allowed):
+    machine = world.founded()
+    assert OK == world.client(machine).execute(f"ACL SETUSER bob on >secret ~shop:* {rules}")
+
+    reply = user(world, machine).execute("RAFT BACKUP BEGIN")
+
+    assert is_allowed != isinstance(reply, ErrorReply)
+
+
 def test_names_and_errors_send_no_escape_sequence_to_a_terminal(world):
     client = world.client(world.founded())
     client.execute("ACL SETUSER \x1b[2Jbob on >secret ~* &* +@all")
