@@ -8,7 +8,7 @@ them.
 
 Then read about the connections between nodes: `identity` (this node's ids and addresses), `link`
 (one connection), `dialer` (reconnection with backoff), `links` (all connections to peers),
-`duplicates` (two processes with one node id), `client_addresses` and `peer_versions` (data from the
-peers' handshakes), `address_hints` (where hosts with names were seen), and `shared_port` (one port
-for peers and clients).
+`duplicates` (two processes with one node id), `client_addresses` (data from the peers' handshakes),
+`address_hints` (where hosts with names were seen), and `shared_port` (one port for peers and
+clients).
 """
