@@ -22,6 +22,7 @@ from leto.kv.types import lists
 from leto.kv.types.sorted_sets import commands as sorted_sets
 from leto.kv.types.streams.value import Stream
 from leto.kv.types.streams.xread import XreadOptions, count_after, resolve_last_ids
+from leto.levels import OLDEST_SERVED_LEVEL
 from leto.resp import Double, ErrorReply, Reply, Request, Simple, parse_integer
 from leto.resp.doubles import format_double, parse_double
 from leto.steps import Incremental, run_to_end
@@ -133,7 +134,7 @@ class BlockingCommand:
                 return None
 
 
-def undo_with_expiry(undo: Request, expires_at_ms: int, command_level: int) -> Request:
+def undo_with_expiry(undo: Request, expires_at_ms: int) -> Request:
     """Convert `undo`, a push or ZADD that puts popped elements back, into a RESTORE with an expiry.
 
     This is for a key that was deleted when its last element was popped. If the key exists again,
@@ -143,7 +144,7 @@ def undo_with_expiry(undo: Request, expires_at_ms: int, command_level: int) -> R
     """
     command_name, key, *_ = undo
     scratch = Keyspace()
-    scratch.command_level = command_level
+    scratch.command_level = OLDEST_SERVED_LEVEL
     run_to_end(_UNDO_FUNCTIONS[command_name](scratch, undo, 0))
     payload = run_to_end(dump(scratch, (b"DUMP", key), 0))
     assert isinstance(payload, bytes), "`undo` has created the key, so DUMP returns a payload"

@@ -14,7 +14,7 @@ from typing import Final
 
 import attrs
 
-from leto.kv import BlockingCommand, KeyValueMachine, in_database, undo_with_expiry
+from leto.kv import BlockingCommand, in_database, undo_with_expiry
 from leto.kv.errors import BUSY_KEY
 from leto.kv.sharding.shard_map import is_moved
 from leto.resp import ErrorReply, Reply, Request
@@ -41,7 +41,6 @@ class PutBack:
     """The proposer of the writes that undo pops."""
 
     _timers: Timers
-    _machine: KeyValueMachine
     _batches: WriteBatcher
     _proxy: ShardProxy
 
@@ -54,8 +53,7 @@ class PutBack:
         if expires_at_ms is None:
             self._propose(pop.db_index, push, push)
         else:
-            restore = undo_with_expiry(push, expires_at_ms, self._machine.command_level)
-            self._propose(pop.db_index, restore, push)
+            self._propose(pop.db_index, undo_with_expiry(push, expires_at_ms), push)
 
     def _propose(self, db_index: int, request: Request, push: Request) -> None:
         """Propose a request that puts elements back, and retry until a leader has applied it.

@@ -6,7 +6,7 @@ from leto.control_commands import control_command
 from leto.kv import CHANGE_SETTINGS, KeyValueMachine
 from leto.kv.requests.envelope import EVICT
 from leto.kv.requests.transactions import watch_token_of
-from leto.levels import EVICTION_LEVEL
+from leto.levels import COMMAND_LEVEL
 
 SETTINGS = b"DATABASE 0 SETTINGS "
 
@@ -14,7 +14,7 @@ SETTINGS = b"DATABASE 0 SETTINGS "
 def machine_with_chosen_victim(write):
     """Return a machine that has applied `write` to the key `k`, and the EVICT command for it."""
     machine = KeyValueMachine()
-    machine.set_command_level(EVICTION_LEVEL)
+    machine.set_command_level(COMMAND_LEVEL)
     machine.begin_entry(1)
     machine.apply(control_command(CHANGE_SETTINGS, b"maxmemory-policy", b"allkeys-lru"), 1)
     machine.apply(tuple(write.split()), 1)

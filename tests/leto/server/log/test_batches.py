@@ -283,7 +283,7 @@ def test_an_internal_write_can_go_ahead_of_queued_ones_and_reports_its_outcome()
     assert [first, later, patient] == batches.open_batch.pending_replies
     assert not batches.open_batch.may_grow
 
-    batches.reject_unsent(errors.NOT_PROPOSED, cutoff=1_000_000)
+    batches.reject_unsent_if(lambda write: errors.NOT_PROPOSED if write.received_at < 1 else None)
 
     assert [errors.NOT_PROPOSED] == outcomes
     assert [patient] == batches.open_batch.pending_replies
