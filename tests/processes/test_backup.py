@@ -126,3 +126,26 @@ def test_a_user_that_the_first_node_does_not_know_yet_gets_a_backup(
     password.write_text("wrong")
     assert 1 == backup.main(arguments)
     assert "rejected the login" in capsys.readouterr().err
+
+
+def test_a_retry_does_not_save_another_cluster_at_the_leaders_address(
+    new_node, tmp_path, monkeypatch, capsys
+):
+    # Through a tunnel, the address that the leader announces may be that of a local node.
+    other = new_node("other")
+    wanted = new_node("wanted", "-announce", f"127.0.0.1:{other.port}")
+    for node in (other, wanted):
+        start(node)
+    failures, receive = [backup.NoLeaderYet("busy")], backup._receive_description
+
+    def fail_once(source):
+        if failures:
+            raise failures.pop()
+        return receive(source)
+
+    monkeypatch.setattr(backup, "_receive_description", fail_once)
+    monkeypatch.setattr(backup, "RETRY_DELAY_S", 0)
+
+    assert 0 == backup.main([str(tmp_path / "backup"), "-a", str(wanted.port)])
+
+    assert "from wanted;" in capsys.readouterr().out

@@ -144,16 +144,15 @@ class LeaderFinder:
         rejection: LoginRejected | None = None
         for address in addresses:  # if this is `_addresses`, it grows meanwhile
             try:
-                infos.append(_with_leader_host(fetch_info_at(address, self._credentials), address))
+                info = fetch_info_at(address, self._credentials)
             except Unreachable as error:
                 self._errors[address] = error
                 continue
             except LoginRejected as error:  # an empty node does not know the cluster's users yet
                 rejection = rejection or error
                 continue
-            member_addresses = [
-                parse_address(member.client_address) for member in infos[-1].members
-            ]
+            infos.append(_with_working_address(info, address))
+            member_addresses = [parse_address(member.client_address) for member in info.members]
             self._addresses += [
                 member_address
                 for member_address in member_addresses
@@ -188,12 +187,12 @@ class LeaderFinder:
         return info
 
 
-def _with_leader_host(info: NodeInfo, address: Address) -> NodeInfo:
-    """Fill in the address of a leader that is alone, and does not know its host yet."""
-    named = parse_address(info.leader_address)
-    if info.is_leader and named and not named.has_specific_host:
-        return attrs.evolve(info, leader_address=str(address))
-    return info
+def _with_working_address(info: NodeInfo, address: Address) -> NodeInfo:
+    """Give a leader the address at which it has answered.
+
+    The one that it announces may lack a host, or lead to another cluster on this side of a tunnel.
+    """
+    return attrs.evolve(info, leader_address=str(address)) if info.is_leader else info
 
 
 class NoSuchMember(Failed):
@@ -207,6 +206,12 @@ class Leader:
     address: Address
     credentials: Credentials
     info: NodeInfo
+
+    @property
+    def address_for_peers(self) -> Address:
+        """The address at which a new node can join it."""
+        announced = parse_address(self.info.fields.get("leader_address", ""))
+        return announced if announced and announced.has_specific_host else self.address
 
     @property
     def members(self) -> Mapping[str, ListedMember]:

@@ -68,9 +68,9 @@ def _run_next_step(leaders: LeaderFinder, old_name: str, new_name: str) -> None:
         if any(new_name in shard_leader.members for shard_leader in leaders.find_all()):
             raise Failed(
                 f"{new_name} belongs to another shard: remove it there with LEAVE, and start it"
-                f" with an empty data directory and -join {leader.address}"
+                f" with an empty data directory and -join {leader.address_for_peers}"
             )
-        flags = shlex.join(["-id", new_name, "-join", str(leader.address)])
+        flags = shlex.join(["-id", new_name, "-join", str(leader.address_for_peers)])
         raise RetryLater(
             f"waiting for {new_name}: start it with the cluster's settings, and with {flags}"
         )
