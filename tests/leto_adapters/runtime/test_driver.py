@@ -75,6 +75,13 @@ class Script:
         self._told = asyncio.Event()
         self.measured = asyncio.Event()
 
+    def handle_all(self, events, now, unix_ms, /):
+        orders = []
+        for event in events:
+            if BYE not in orders:
+                orders += self.handle(event, now, unix_ms)
+        return orders
+
     def handle(self, event, now, unix_ms, /):
         if isinstance(event, DiskSpaceMeasured):
             self.measured.set()  # told whenever it pleases: no script answers it
@@ -280,7 +287,7 @@ async def test_what_happens_in_one_round_is_handled_in_one_turn(tmp_path):
     class Together(Script):
         def handle_all(self, events, now, unix_ms, /):
             turns.append(list(events))
-            return [order for event in events for order in self.handle(event, now, unix_ms)]
+            return super().handle_all(events, now, unix_ms)
 
     turns = []
     script = Together(echo)
