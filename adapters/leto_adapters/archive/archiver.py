@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from leto.server.admin.status import ServerStatus
-from leto.server.world import LogLevel, LogLine
+from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.archive.backups import BackupArchiver
 from leto_adapters.archive.disk import ArchiveDisk
@@ -67,13 +67,10 @@ class Archiver:
             raise error
 
     def _log_settings(self) -> None:
-        settings = self._settings
-        retention = ("retention", settings.retention_text)
-        logs.write(
-            LogLine(LogLevel.INFO, "archiving", (("directory", str(settings.directory)), retention))
-        )
-        if settings.has_ambiguous_unit:
-            fields = (retention, ("remedy", "write mo for months, or min for minutes"))
-            logs.write(
-                LogLine(LogLevel.WARNING, "M in the archive's retention is read as months", fields)
-            )
+        retention = self._settings.retention_text
+        directory = str(self._settings.directory)
+        logs.log(LogLevel.INFO, "archiving", directory=directory, retention=retention)
+        if self._settings.has_ambiguous_unit:
+            event = "M in the archive's retention is read as months"
+            remedy = "write mo for months, or min for minutes"
+            logs.log(LogLevel.WARNING, event, retention=retention, remedy=remedy)

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from leto.server.admin.status import ServerStatus
-from leto.server.world import LogLevel, LogLine
+from leto.server.world import LogLevel
 from leto_adapters import logs
 from leto_adapters.archive.folders import Folder
 from leto_adapters.archive.origin import read_last_folder
@@ -103,14 +103,11 @@ class ArchiveDisk:
         else:
             self._errors[task_name] = reason
         self.status().archive_error = next(iter(self._errors.values()), None)
-        directory_field = ("directory", str(self.settings.directory))
+        path = str(self.settings.directory)
         if reason is not None and not had_errors:
-            fields = (directory_field, ("reason", reason))
-            logs.write(LogLine(LogLevel.ERROR, "the archive cannot be written", fields))
+            logs.log(LogLevel.ERROR, "the archive cannot be written", directory=path, reason=reason)
         elif had_errors and not self._errors:
-            logs.write(
-                LogLine(LogLevel.INFO, "writing to the archive works again", (directory_field,))
-            )
+            logs.log(LogLevel.INFO, "writing to the archive works again", directory=path)
 
     # --- blocking methods, for threads -----------------------------------------------
 

@@ -17,7 +17,7 @@ from typing import Final
 from leto.raft.types import Index
 from leto_adapters.archive.folders import Folder, is_folder_name
 from leto_adapters.runtime.directory import sync_directory
-from leto_adapters.stored_files.atomic import atomic_write
+from leto_adapters.stored_files.atomic import replace_file
 
 _LAST_FOLDER_FILE: Final = "archive-folder"
 _RESTORED_FROM_FILE: Final = "restored-from"
@@ -80,5 +80,4 @@ def _read_line(path: Path) -> bytes:
 
 
 def _write_line(path: Path, line: bytes) -> None:
-    with atomic_write(path) as (file, _):
-        file.write(line + b"\n")
+    replace_file(path, line + b"\n")

@@ -123,7 +123,7 @@ def commands_for(key: Key, scratch: Scratch) -> Iterator[Request]:
     if isinstance(key.value, ChunkedCollection):
         collection_type, chunks = key.value.collection_type, key.value.chunks
         if collection_type is Stream:
-            commands = _stream_commands(Stream, key_name, expires_at_ms, chunks, scratch)
+            commands = _stream_commands(key_name, expires_at_ms, chunks, scratch)
         else:
             commands = _collection_commands(collection_type, key_name, expires_at_ms, chunks)
     else:
@@ -194,11 +194,7 @@ def _expiring_field_commands(key: bytes, strings: Sequence[bytes]) -> Iterator[R
 
 
 def _stream_commands(
-    collection_type: type[Collection],
-    key: bytes,
-    expires_at_ms: int,
-    chunks: Iterator[Sequence[bytes]],
-    scratch: Scratch,
+    key: bytes, expires_at_ms: int, chunks: Iterator[Sequence[bytes]], scratch: Scratch
 ) -> Iterator[Request]:
     """Yield the commands that recreate a stream from `chunks` of serialized parts.
 
@@ -224,12 +220,12 @@ def _stream_commands(
                 scratch.write(remaining_entries_file, framed, file_bytes)
                 file_bytes += len(framed)
         if not file_bytes:
-            yield _restore_command(collection_type, key, expires_at_ms, first_entries + metadata)
+            yield _restore_command(Stream, key, expires_at_ms, first_entries + metadata)
             return
         last_id = first_entries[-1].removeprefix(_STREAM_ENTRY_PREFIX)[:ID_BYTES]
         provisional_counters = encode_state_part(last_id, FIRST_ID, len(first_entries))
         yield _restore_command(
-            collection_type, key, 0, [*first_entries, provisional_counters, *metadata[1:]]
+            Stream, key, 0, [*first_entries, provisional_counters, *metadata[1:]]
         )
         while encoded_length := remaining_entries_file.read(_LENGTH_BYTES):
             record = remaining_entries_file.read(int.from_bytes(encoded_length, "big"))

@@ -8,12 +8,12 @@ from typing import Final
 
 import attrs
 
-from leto.raft.types import EntryId
 from leto.salvage.merge import merge_logs
 from leto.salvage.scan import CannotSalvage, LogScan
 from leto.server.log.repair.state import REPLACING_FILE
 from leto.wal import Recovered, SegmentHead, SegmentReader, segment_number
 from leto_adapters.errors import Failed
+from leto_adapters.recovery.inventory import NO_ENTRY
 from leto_adapters.recovery.observations import Merge, Node, StoredNode
 from leto_adapters.recovery.swap import find_set_aside
 from leto_adapters.restoring.sources import Source, describe_scan, read_directory
@@ -30,7 +30,6 @@ from leto_adapters.stored_files.stored_node import (
 )
 
 _HEAD_READ_BYTES: Final = 1 << 16
-_NO_ENTRY: Final = EntryId(0, 0)
 
 
 def has_log(path: Path) -> bool:
@@ -175,10 +174,10 @@ def _describe(path: Path, scan: LogScan, recovered: Recovered | None) -> StoredN
     is_damaged = recovered is None or is_snapshot_damaged or (path / REPLACING_FILE).exists()
     if recovered is not None:
         entry_ids = [entry.id for entry in recovered.entries[-1:]]
-        last_id = max([*entry_ids, snapshot.last_included if snapshot else _NO_ENTRY])
+        last_id = max([*entry_ids, snapshot.last_included if snapshot else NO_ENTRY])
         configuration = latest_configuration(recovered)
     else:
-        last_id = max([*scan.entries, *[mark.last_included for mark in scan.snapshots], _NO_ENTRY])
+        last_id = max([*scan.entries, *[mark.last_included for mark in scan.snapshots], NO_ENTRY])
         configuration = last_intact_configuration(scan)
     # Damage that the scan does not see is a missing file, or entries that the leader has missed.
     is_damage_located = is_snapshot_damaged or (bool(scan.damaged_at) and not scan.is_end_damaged)

@@ -161,12 +161,8 @@ class Inventory:
         for node in self._shard.nodes:
             running, files = self._observations.running_named(node.name), self.find_log(node)
             if running is not None:
-                has_end = running.last_id is not None and running.state is not NodeState.EMPTY
-                end = (
-                    f", with a log up to entry {running.last_id.index}"
-                    if running.last_id and has_end
-                    else ""
-                )
+                last_id = None if running.state is NodeState.EMPTY else running.last_id
+                end = f", with a log up to entry {last_id.index}" if last_id else ""
                 lines.append(f"{node.name} is running and {running.state.value}{end}")
             elif files is not None:
                 state = "damaged" if files.is_damaged else "intact"

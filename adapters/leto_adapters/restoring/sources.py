@@ -133,7 +133,7 @@ def _describe_backup(backup: Backup, moment_ms: int | None) -> Source:
     source = Source(
         medium=Medium.BACKUP,
         location=str(backup.path),
-        node_name=str(backup.description.get("node", "")),
+        node_name=str(backup.description["node"]),
         cluster_id=cluster_id,
         lineage=_lineage_in(base, cluster_id),
         outline=OutlineBuilder(moment_ms).finish().with_states([base.sample]),

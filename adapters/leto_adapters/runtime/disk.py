@@ -35,7 +35,6 @@ from leto.server.world import (
     DiskSpaceMeasured,
     FilesDeleted,
     LogLevel,
-    LogLine,
 )
 from leto.wal import (
     Delete,
@@ -424,15 +423,10 @@ class Disk:
             try:
                 return self._files.perform(operation, next_operation)
             except OSError as error:
-                if (
-                    error.errno in NO_DESCRIPTOR_ERRNOS
-                ):  # opening the file failed, so the operation had no effect
+                if error.errno in NO_DESCRIPTOR_ERRNOS:  # so the operation had no effect
                     if not has_warned:
-                        fields = (
-                            ("file", _describe_operation(operation)),
-                            ("reason", str(error.strerror)),
-                        )
-                        logs.write(LogLine(LogLevel.ERROR, "cannot open a file; retrying", fields))
+                        event, file = "cannot open a file; retrying", _describe_operation(operation)
+                        logs.log(LogLevel.ERROR, event, file=file, reason=str(error.strerror))
                         has_warned = True
                 elif error.errno in NO_SPACE_ERRNOS and not isinstance(
                     operation, SyncFile | SyncDirectory

@@ -37,7 +37,7 @@ class Supervisor:
 
     def __init__(self, instructions: Mapping[str, Any]) -> None:
         self._settings = NodeSettings.decode(instructions["settings"])
-        owner = instructions.get("owner")  # a worker of 0.5 may start a newer installation
+        owner = instructions["owner"]
         prepare_process(self._settings, owner and Owner(*owner))
         self._key = UserKey(*instructions["key"])
         self._child = 0
