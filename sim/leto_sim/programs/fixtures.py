@@ -22,19 +22,20 @@ class BoundTest:
     """A test function with all its arguments, except for the world.
 
     Attributes:
+        arguments: The values from pytest, Hypothesis or the caller, by their names.
         request: pytest's request, or None if the test was called directly.
     """
 
     _main: Callable[..., object]
     _instance: tuple[object, ...]
-    _arguments: Mapping[str, object]
+    arguments: Mapping[str, object]
     _generated: Collection[str]
     request: Request
 
     def __call__(self, world: object) -> object:
         """Call the test. Fresh fixtures are set up here, so that their threads are simulated."""
         with ExitStack() as stack:
-            arguments = dict(self._arguments)
+            arguments = dict(self.arguments)
             for name in self._generated:
                 arguments[name] = _copy_containers(arguments[name])
             if fresh := [name for name, value in arguments.items() if value is _FRESH]:
@@ -64,7 +65,7 @@ class BoundTest:
         active = _active_fixtures(self.request)
         shared = [
             name
-            for name, value in self._arguments.items()
+            for name, value in self.arguments.items()
             if name in active
             and not _is_parameter(active[name])
             and type(value) not in SCALAR_TYPES
@@ -94,8 +95,9 @@ def as_pytest_test(
         named |= zip(names, positional, strict=False)
         instance = tuple(map(named.pop, self_names))
         request = named.get("request") if "request" in others else named.pop("request", None)
-        if request is not None and fresh_fixtures and "tmp_path_factory" in request.fixturenames:
-            # During a run, pytest would put it into the world's temporary directory.
+        if request and ("tmp_path_factory" in request.fixturenames or "request" in others):
+            # During a run, pytest would put it into the world's temporary directory, or would fail
+            # to replace the files of its earlier sessions.
             request.getfixturevalue("tmp_path_factory").getbasetemp()
         has_given = request is not None and hasattr(
             getattr(request, "function", None), "hypothesis"

@@ -136,6 +136,25 @@ def test_a_database_that_is_already_open_is_spared_too():
             assert_is_spared(lambda: empty.backup(database), "jobs.db")
 
 
+def test_redirected_output_adds_no_statement_to_a_connection():
+    def trace():
+        with closing(sqlite3.connect(":memory:")) as database:
+            database.set_trace_callback(statements.append)
+            database.execute("select 1")
+
+    statements = []
+    with Path("output.txt").open("w"):  # as in `pytest > output.txt`
+        search(trace)
+
+    assert ["select 1"] * 2 == statements
+
+
+def test_a_connection_that_returns_bytes_is_checked_like_any_other():
+    with closing(sqlite3.connect("data/jobs.db", check_same_thread=False)) as database:
+        database.text_factory = bytes
+        assert_is_spared(lambda: database.execute("delete from jobs"), "jobs.db")
+
+
 def test_a_shelf_is_spared_whichever_library_stores_it():
     def count(path):
         with shelve.open(path) as shelf:
@@ -221,3 +240,25 @@ def test_under_pytest_a_program_may_change_tmp_path_but_not_the_project(pytester
     result.assert_outcomes(passed=2, failed=1)
     result.stdout.fnmatch_lines([f"E * each run would change {spool}, *; use a copy in tmp_path"])
     assert 100 == spool.read_text().count("job")
+
+
+@pytest.mark.parametrize(
+    "parameter, directory",
+    [
+        ("tmp_path_factory", "tmp_path_factory.mktemp('run')"),
+        ("request", "request.getfixturevalue('tmp_path')"),
+    ],
+)
+def test_a_run_may_be_the_first_to_ask_for_a_temporary_directory(pytester, parameter, directory):
+    pytester.makepyfile(f"""
+        from leto_sim.programs import world
+
+        @world.test(nodes=1, kill=())
+        async def test_it(w, {parameter}):
+            ({directory} / "new.txt").write_text("")
+    """)
+    (earlier := pytester.path / "temporary").mkdir()  # pytest empties it at the first request
+
+    result = pytester.runpytest("-p", "no:cacheprovider", f"--basetemp={earlier}")
+
+    result.assert_outcomes(passed=1)
