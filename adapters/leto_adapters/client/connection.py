@@ -1,5 +1,6 @@
 """Connections of redis-py that survive slow DNS and forks, and report resets on every Python."""
 
+import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
@@ -32,8 +33,23 @@ def detect_resets(client: redis.asyncio.Redis) -> None:
         pool.connection_class = _CheckedConnection
 
 
+class _LenientTlsContext(redis.asyncio.connection.RedisSSLContext):
+    """A TLS context that accepts a CA made by plain `openssl`, also from Python 3.13 on.
+
+    redis-py 8.2 shares each context among all clients whose settings and class are equal. So this
+    is a class of its own, which leaves the program's other clients as strict as they are.
+    """
+
+    __slots__ = ()
+
+    def get(self) -> ssl.SSLContext:
+        context = super().get()
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        return context
+
+
 def share_tls_context(client: redis.asyncio.Redis) -> None:
-    """Let all connections of a new client use one TLS context.
+    """Let all connections of a new client use one TLS context, which accepts what the nodes do.
 
     Up to 8.1, redis-py loads the system's certificates for each connection. In a burst, that blocks
     the event loop for seconds, so that the connections time out.
@@ -46,6 +62,8 @@ def share_tls_context(client: redis.asyncio.Redis) -> None:
             nonlocal context
             super().__init__(**options)
             self.ssl_context = context = context or self.ssl_context
+            if ssl.VERIFY_X509_STRICT not in (options.get("ssl_include_verify_flags") or ()):
+                context.__class__ = _LenientTlsContext
 
     if pool.connection_class is redis.asyncio.SSLConnection:
         pool.connection_class = Connection

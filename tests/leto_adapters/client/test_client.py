@@ -1,9 +1,11 @@
 """A dict, a counter, locks and a queue on a cluster whose leaders die."""
 
 import asyncio
+import shutil
 import socket
 import ssl
 import struct
+import subprocess
 import time
 from contextlib import nullcontext
 
@@ -234,6 +236,45 @@ async def test_a_certificate_must_name_the_host(host, is_named, certificates, mo
 
     async with server, connect(address, patience_s=30 if is_named else 2, **options) as cluster:
         with nullcontext() if is_named else pytest.raises(NoAnswer, match="mismatch"):
+            assert 1 == await cluster.counter("visits").value()
+
+
+@pytest.fixture
+def plain_certificates(tmp_path):
+    """A CA without a key usage extension, as `openssl` makes it, and a node's certificate."""
+    if shutil.which("openssl") is None:
+        pytest.skip("openssl is not installed")
+    new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    for command in (
+        f"{new} -keyout ca.key -out ca.crt -subj /CN=ca",
+        f"{new} -keyout node.key -out node.crt -subj /CN=node -CA ca.crt -CAkey ca.key"
+        " -addext subjectAltName=IP:127.0.0.1",
+    ):
+        subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
+    return tmp_path
+
+
+@pytest.mark.parametrize("asks_for_strictness", [False, True])
+async def test_a_ca_that_nodes_accept_is_accepted(
+    asks_for_strictness, plain_certificates, monkeypatch
+):
+    def create_as_python_3_13(create=ssl.create_default_context, **options):
+        context = create(**options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    monkeypatch.setattr(ssl, "create_default_context", create_as_python_3_13)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(plain_certificates / "node.crt", plain_certificates / "node.key")
+    server, address = await fake_node(tls=tls)
+    options = {"ssl": True, "ssl_ca_certs": str(plain_certificates / "ca.crt"), "protocol": 2}
+    if asks_for_strictness:
+        if redis.VERSION < (7,):
+            pytest.skip("this version of redis-py has no option for the flags")
+        options |= {"ssl_include_verify_flags": [ssl.VERIFY_X509_STRICT], "patience_s": 2}
+
+    async with server, connect(address, **options) as cluster:
+        with pytest.raises(NoAnswer, match="key usage") if asks_for_strictness else nullcontext():
             assert 1 == await cluster.counter("visits").value()
 
 
