@@ -84,7 +84,8 @@ async def test_all_nodes_have_the_same_changes_and_indexes(options, is_shared):
             (change.name, change.arguments) for change in changes[250:]
         ]
         assert changes == await take(a.changes(after=0), 252)
-        assert changes[250] == await anext(a.changes(after=changes[249].index))
+        with pytest.raises(ValueError, match=r"must be a Change\.position"):
+            a.changes(after=changes[3].index)  # which the next change may share
         position = json.loads(json.dumps(changes[3].position))
         assert changes[4:] == await take(a.changes(after=position), 248)
 
@@ -103,7 +104,7 @@ async def test_a_slow_consumer_gets_an_error(options, monkeypatch):
         await shop.sell(1)
         with pytest.raises(ChangesLost):
             await anext(fast)
-        with pytest.raises(ValueError, match="log index"):
+        with pytest.raises(ValueError, match="position"):
             shop.changes(after="7")
         waiting = asyncio.ensure_future(anext(shop.changes()))
 

@@ -45,7 +45,6 @@ async def assert_feeds_tell_histories_apart(replicated, old_position, write):
     feed = replicated.changes(after=start_position)
     first, second = await anext(feed), await anext(feed)
     assert second == await anext(replicated.changes(after=first.position))
-    assert second == await anext(replicated.changes(after=first.index))
     assert second.position[1] < 2**53
     return feed.position
 
