@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from leto_adapters.replicated.machine import Machine
 
 _SLOT_COUNT: Final = 64  # a process needs one; further processes wait for a free slot
-_RENEWED_PLACE_TTL_MAX_MS: Final = 60_000  # hosts of Leto 0.8 do not overtake a dead waiter
+_RENEWED_PLACE_TTL_MAX_MS: Final = 60_000  # how long a dead waiter can occupy its slot
 # How long the lock must have been free: the minimum, plus a step for each waiter ahead.
 _OVERTAKE_MIN_MS: Final = 1_500
 _OVERTAKE_STEP_MS: Final = 100
@@ -110,7 +110,7 @@ class _Line:
     def lacks_release_time(self) -> bool:
         """True if a lingering place is ahead, and the time of the lock's release is unknown.
 
-        The last holder runs an earlier release, or has not seen that place in time.
+        The last holder has not seen that place in time.
         """
         return self.lock is None and self.may_linger(self.ahead)
 
