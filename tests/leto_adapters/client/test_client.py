@@ -245,10 +245,10 @@ def plain_certificates(tmp_path):
     if shutil.which("openssl") is None:
         pytest.skip("openssl is not installed")
     new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    signed = "-CA ca.crt -CAkey ca.key -addext subjectAltName=IP:127.0.0.1"
     for command in (
         f"{new} -keyout ca.key -out ca.crt -subj /CN=ca",
-        f"{new} -keyout node.key -out node.crt -subj /CN=node -CA ca.crt -CAkey ca.key"
-        " -addext subjectAltName=IP:127.0.0.1",
+        f"{new} -keyout node.key -out node.crt -subj /CN=node {signed}",
     ):
         subprocess.run(command.split(), cwd=tmp_path, check=True, capture_output=True)
     return tmp_path
