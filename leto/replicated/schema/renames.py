@@ -36,6 +36,14 @@ from leto.replicated.schema.model import (
 from leto.replicated.schema.translation import Translator, element_shapes
 
 _LOCK_FIELDS: Final = ("._leases", "._tokens")  # they come and go with every nested machine
+# The kinds between which a field can change and keep its values.
+_SIMILAR_KINDS: Final[Mapping[str, str]] = {
+    **dict.fromkeys(("float", "Decimal"), "int"),
+    **dict.fromkeys(("tuple", "deque"), "list"),
+    **dict.fromkeys(RECORDS, Kind.RECORD),
+    **dict.fromkeys(ENUMS, Kind.ENUM),
+    "object": "dict",
+}
 
 
 def declared_renames(machine: Machine) -> dict[str, str]:
@@ -231,4 +239,4 @@ def _kinds_of(schema: Schema, member: Member) -> set[str]:
         for shape in shapes
         if shape != NONE
     }
-    return {"int" if kind in ("float", "Decimal") else kind for kind in kinds}
+    return {_SIMILAR_KINDS.get(kind, kind) for kind in kinds}
