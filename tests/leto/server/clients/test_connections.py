@@ -499,3 +499,14 @@ def test_a_draining_connection_waits_for_a_long_exec(world):
     world.run_until(lambda: client.is_closed)
 
     assert [(OK,) * 3_000] == client.received()
+
+
+def test_a_protocol_error_does_not_overtake_the_reply_to_info(world):
+    client = world.client(world.founded())
+
+    client.send_raw(b"INFO cluster\r\n*x\r\n")
+    world.run(100)
+
+    info, error = client.received()
+    assert error.message.startswith("ERR Protocol error")
+    assert info.startswith(b"# Cluster")
