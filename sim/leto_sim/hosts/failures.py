@@ -2,7 +2,9 @@
 
 1. A failed assertion that no code handles always fails the test, wherever it is raised.
 2. An injected disk error excuses only the exit that it has caused.
-3. Any other error that a task, callback or handler leaves unhandled causes only a notice.
+3. A crash (see `world.crashes`) that a task, callback or handler leaves unhandled fails the test.
+   One in a finalizer does not, because Python also finalizes objects whose constructor has failed.
+4. Any other unhandled error causes only a notice.
 """
 
 import errno
@@ -11,6 +13,7 @@ import pickle
 import struct
 import zlib
 from collections.abc import Iterator
+from enum import Enum
 from typing import Final
 
 from leto.raft.types import Micros
@@ -36,6 +39,14 @@ BUG_TYPES: Final = (
     zlib.error,
 )
 """The errors of wrong code or damaged data. A program does not raise them to report a bad disk."""
+
+
+class Handling(Enum):
+    """What has become of an exception that has not ended its process."""
+
+    LOGGED = "the program has caught and logged it"
+    UNHANDLED = "it has ended a task, callback or handler"
+    IGNORED = "it has ended a finalizer, so Python ignores it"
 
 
 def describe_error(error: BaseException) -> str:

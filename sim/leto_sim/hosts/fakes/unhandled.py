@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
+from leto_sim.hosts.failures import Handling
 from leto_sim.hosts.fakes.fake import Fake, Function, fake_method
 from leto_sim.hosts.process import Process, current_process
 
@@ -74,7 +75,7 @@ def report_unraisable_errors() -> Generator[None]:
         if process is None or unraisable.exc_value is None:
             previous(unraisable)
         else:
-            process.on_unhandled_error(unraisable.exc_value)
+            process.report_error(unraisable.exc_value, Handling.IGNORED)
 
     sys.unraisablehook, threading.excepthook = hook, partial(_on_thread_error, thread_hook)
     try:
