@@ -300,3 +300,37 @@ def test_a_node_that_has_begun_a_second_cluster_allows_only_stale_reads(world):
 
     assert one(first.read(ReadPolicy.INDEX), Refused).startswith("TWO CLUSTERS")
     assert isinstance(first.read(ReadPolicy.STALE)[-1], Readable)
+
+
+def test_reads_that_are_asked_together_share_a_barrier_of_their_policy(world):
+    leader, *_ = offices(world)
+    leader.machine.cut_off()
+    stale = []
+
+    for _ in range(2):
+        leader.machine.node.program.read(ReadPolicy.STALE, stale.append)
+        leader.machine.node.program.read(ReadPolicy.INDEX, leader.readable.append)
+    leader.next_turn()
+    world.run(10_000)
+
+    assert [Readable] * 2 == list(map(type, stale))
+    assert stale[0] is stale[1]
+    first, second = leader.readable
+    assert [NotLeader] * 2 == [type(first), type(second)]
+    assert first is not second  # each caller raises its own
+
+
+def test_a_read_does_not_join_a_barrier_that_was_requested_before_it(world):
+    leader, *followers = offices(world)
+    leader.machine.node.program.read(ReadPolicy.INDEX, leader.readable.append)
+    leader.machine.handle(ClockTicked())
+    for _ in range(len(world.queue)):  # the followers acknowledge only this round of heartbeats
+        machine, _, event = world.queue.popleft()
+        machine.handle(event)
+    for follower in followers:
+        follower.machine.is_frozen = True
+
+    leader.read()
+    world.run(10_000)
+
+    assert [Readable, NotLeader] == list(map(type, leader.readable))
