@@ -12,9 +12,11 @@ import copy
 import os
 import sys
 import threading
+from collections import deque
 from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager, ExitStack
-from typing import Any, Final, TypeVar
+from contextvars import copy_context
+from typing import Any, Final, Generic, TypeVar
 
 from leto.server.program import Refused
 from leto_adapters.threads.blocks import Block, check_own_leases
@@ -23,6 +25,23 @@ ResultT = TypeVar("ResultT")
 
 _LEAVE_TIMEOUT_S: Final = 2.0  # how long `close` waits for threads to leave their blocks
 _CANCEL_TIMEOUT_S: Final = 1.0  # and how long for tasks that it has cancelled
+_WAKE_TIMEOUT_S: Final = 0.25  # how long a call counts on another thread to wake the loop
+
+
+class _Call(Generic[ResultT]):
+    """A coroutine that a thread waits for.
+
+    Attributes:
+        running: A lock that is held until the task or the loop has ended. It is much faster than a
+            `concurrent.futures.Future`.
+    """
+
+    def __init__(self, coroutine: Coroutine[Any, Any, ResultT]) -> None:
+        self.coroutine = coroutine
+        self.context = copy_context()
+        self.task: asyncio.Task[ResultT] | None = None
+        self.running = threading.Lock()
+        self.running.acquire()
 
 
 class LoopThread:
@@ -39,8 +58,10 @@ class LoopThread:
         self._close_lock = threading.RLock()  # reentrant, because a signal handler may call `close`
         # What threads wait for. Each adds its entry before it reads one of the two flags, and
         # `close` sets the flag before it reads the entries. A lock would slow concurrent calls.
-        self._calls: dict[concurrent.futures.Future[Any], None] = {}
+        self._new_calls = deque[_Call[Any]]()
         self._blocks: dict[Block[Any], None] = {}
+        self._started_calls: dict[asyncio.Task[Any], _Call[Any]] = {}
+        self._is_waking = False  # whether `_start_calls` is scheduled, or is about to be
         self._resource: Block[Any] | None = None
         self._loop = asyncio.new_event_loop()
         self._process_id: int | None = os.getpid()  # None once the thread has ended
@@ -73,21 +94,19 @@ class LoopThread:
             self.check_open()
             self._check_process()
             check_own_leases()
-            call = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         except Exception:
             coroutine.close()
-            self.check_open()  # the loop may just have been closed
             raise
-        try:
-            self._calls[call] = None
-            if self._has_stopped:
-                call.cancel()
-            return call.result()
-        except concurrent.futures.CancelledError:
-            self.check_open()
-            raise
-        finally:
-            self._calls.pop(call, None)
+        call = _Call(coroutine)
+        self._new_calls.append(call)
+        if not self._has_stopped:
+            self._wait_until_ended(call)
+        if call.task is None:
+            coroutine.close()
+        elif call.task.done() and not call.task.cancelled():
+            return call.task.result()
+        self.check_open()
+        raise concurrent.futures.CancelledError
 
     def new_block(self, context: AbstractAsyncContextManager[ResultT]) -> Block[ResultT]:
         """Return a block of the calling thread, which `start` then enters."""
@@ -139,6 +158,35 @@ class LoopThread:
             self.check_open()
             raise Refused("the object belongs to the parent process: create it after the fork")
 
+    def _wait_until_ended(self, call: _Call[Any]) -> None:
+        """Wait for a queued call, and wake the loop unless another thread has undertaken that.
+
+        A wake-up is a system call, which hands the interpreter lock to another thread. So calls
+        share one. But a signal may interrupt the other thread, so this one does not rely on it.
+        """
+        if self._is_waking and call.running.acquire(timeout=_WAKE_TIMEOUT_S):
+            return
+        self._is_waking = True
+        try:
+            self._loop.call_soon_threadsafe(self._start_calls)
+        except RuntimeError:
+            if not self._has_stopped:  # otherwise the loop has just been closed
+                raise
+        call.running.acquire()
+
+    def _start_calls(self) -> None:
+        self._is_waking = False
+        while self._new_calls:
+            call = self._new_calls.popleft()
+            call.task = self._loop.create_task(call.coroutine, context=call.context)
+            self._started_calls[call.task] = call
+            call.task.add_done_callback(self._on_call_ended)
+
+    def _on_call_ended(self, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled():
+            task.exception()  # or asyncio would log it if the thread has stopped waiting
+        self._started_calls.pop(task).running.release()
+
     def _start_task(self, block: Block[Any]) -> None:
         block.task = self._loop.create_task(block.run())
         block.task.add_done_callback(lambda _task: self._on_task_ended(block))
@@ -163,8 +211,8 @@ class LoopThread:
             self._thread.join()
             self._has_stopped = True
             # These have come too late, or their tasks have ignored the cancellation.
-            for call in list(self._calls):
-                call.cancel()
+            for call in *self._new_calls.copy(), *self._started_calls.values():
+                call.running.release()
             for block in list(self._blocks):
                 self._on_task_ended(block)
             self._loop.close()

@@ -22,9 +22,11 @@ class BlockingProxy(Generic[ResultT]):
     until the result is available.
     """
 
+    _target: ResultT
+    _loop: LoopThread
+
     def __init__(self, target: ResultT, loop: LoopThread) -> None:
-        self._target = target
-        self._loop = loop
+        vars(self).update(_target=target, _loop=loop)  # each call would pay for `__setattr__`
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - the target's type, but blocking
         """Return the target's attribute, in a blocking proxy if it is callable or asynchronous."""
@@ -80,7 +82,7 @@ class BlockingProxy(Generic[ResultT]):
 
 
 def _as_coroutine(awaitable: Awaitable[ResultT]) -> Coroutine[Any, Any, ResultT]:
-    """Return a coroutine for any awaitable, which `run_coroutine_threadsafe` requires."""
+    """Return a coroutine for any awaitable, which a task requires."""
 
     async def wait() -> ResultT:
         return await awaitable
