@@ -1,9 +1,9 @@
-"""Calls in a child process, for executors that run their tasks in threads, as Dask's workers do.
+"""Calls in a child process: under another hash seed, or for an executor whose tasks have threads.
 
 A run needs a process to itself: a walk replaces constants, simulated hosts replace functions and
 modules, and the watchdog for endless loops needs the main thread. The children are plain
 subprocesses, because a Dask worker is a daemon, which `multiprocessing` allows no children. They
-are reused, and exit when their input ends, which includes the death of their parent.
+exit when their input ends, which includes the death of their parent.
 """
 
 import atexit
@@ -14,17 +14,50 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from subprocess import PIPE, Popen
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from leto_sim.search.process_pool import collect_garbage_rarely
 
 ResultT = TypeVar("ResultT")
 
-_idle_children: list[Popen[bytes]] = []
+
+class Child:
+    """A process with this one's import path, and with further variables in its environment."""
+
+    def __init__(self, **variables: str) -> None:
+        path = os.pathsep.join(map(os.path.abspath, sys.path))
+        environment = {**os.environ, "PYTHONPATH": path, **variables}
+        command = [sys.executable, "-P", "-m", __name__]
+        self.process = Popen(command, stdin=PIPE, stdout=PIPE, env=environment)  # noqa: S603 - this module
+
+    def send(self, function: Callable[..., object], *arguments: object) -> None:
+        """Begin a call. Call `receive` before the next one."""
+        assert self.process.stdin is not None, "it is a pipe"
+        with suppress(BrokenPipeError):  # `receive` notices that the child has ended
+            pickle.dump((function, arguments), self.process.stdin)
+            self.process.stdin.flush()
+
+    def receive(self) -> object:
+        """Return the call's result. Close a child that has ended, and raise `ChildProcessError`."""
+        assert self.process.stdout is not None, "it is a pipe"
+        try:
+            return pickle.load(self.process.stdout)  # noqa: S301 - from our own child
+        except (EOFError, pickle.UnpicklingError) as error:
+            self.close()
+            code = self.process.returncode
+            raise ChildProcessError(f"its process has ended with code {code}") from error
+
+    def close(self) -> None:
+        """Close the pipes, and wait until the child has exited."""
+        with suppress(BrokenPipeError), self.process:
+            pass
+
+
+_idle_children: list[Child] = []
 
 
 def call_in_child(function: Callable[..., ResultT], *arguments: object) -> ResultT:
-    """Call a function in a child process that does nothing else meanwhile, and return its result.
+    """Call a function in a child that does nothing else meanwhile, and that later calls reuse.
 
     Raises:
         ChildProcessError: The child has died, or the function has raised an exception.
@@ -32,32 +65,17 @@ def call_in_child(function: Callable[..., ResultT], *arguments: object) -> Resul
     try:
         child = _idle_children.pop()
     except IndexError:
-        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
-        command = [sys.executable, "-P", "-m", __name__]
-        child = Popen(command, stdin=PIPE, stdout=PIPE, env=environment)  # noqa: S603 - this module
-    assert child.stdin is not None, "it is a pipe"
-    assert child.stdout is not None, "it is a pipe"
-    try:
-        pickle.dump((function, arguments), child.stdin)
-        child.stdin.flush()
-        result: ResultT = pickle.load(child.stdout)  # noqa: S301 - from our own child
-    except (OSError, EOFError, pickle.UnpicklingError) as error:
-        _end(child)
-        raise ChildProcessError(f"its process has ended with code {child.returncode}") from error
+        child = Child()
+    child.send(function, *arguments)
+    result = child.receive()
     _idle_children.append(child)
-    return result
-
-
-def _end(child: Popen[bytes]) -> None:
-    """Close a child's pipes, and wait until it has exited."""
-    with suppress(BrokenPipeError), child:
-        pass
+    return cast("ResultT", result)
 
 
 @atexit.register
 def _end_idle_children() -> None:
     while _idle_children:
-        _end(_idle_children.pop())
+        _idle_children.pop().close()
 
 
 def _serve_calls() -> None:
