@@ -27,14 +27,9 @@ def add_flags(parser: ArgumentParser) -> None:
 
 def run(arguments: Namespace) -> int:
     """Simulate the seed, and print the result. A failing seed is rerun to trace its last events."""
-    level = shared.selected_level(arguments)
+    saved, level = shared.selected_scenario(arguments)
+    scenario = saved.scenario
     shared.check_writable("--history", arguments.history)
-    scenario = level.scenario_for_seed(
-        int(shared.seed_or_file(arguments)),
-        nodes=arguments.nodes,
-        events_max=arguments.events,
-        splits=arguments.split,
-    )
     simulation = level.create_run(scenario)
     result = shared.run_with_progress(simulation, arguments.events)
     if arguments.history is not None:

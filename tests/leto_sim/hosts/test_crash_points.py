@@ -262,4 +262,4 @@ def test_a_requested_crash_is_listed_unless_it_is_cancelled(w, is_cancelled):
 
     assert host.crash_points.pending is None
     assert is_cancelled == (host.directory / "new").exists()
-    assert is_cancelled == (not host.crash_points.crashed_at)
+    assert is_cancelled == (not host.points.crashed_at)

@@ -26,8 +26,6 @@ def run_level_seed(
     return level.create_run(attrs.evolve(scenario, **overrides)).run()
 
 
-run_node_seed = partial(run_level_seed, "node")
-run_server_seed = partial(run_level_seed, "server")
 run_split_seed = partial(run_level_seed, "server", splits=True)
 # Servers that are embedded in programs, and replicate those programs' state.
 run_program_seed = partial(run_level_seed, "server", replicates_registers=True, calls_object=False)
