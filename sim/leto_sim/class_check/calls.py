@@ -87,10 +87,8 @@ def _body_of(code: CodeType) -> str:
 
     def rank(node: ast.Lambda) -> tuple[int, int]:
         """Prefer the innermost lambda that contains the instructions; a line may have several."""
-        start, end = (
-            (node.lineno, node.col_offset),
-            (node.end_lineno or 0, node.end_col_offset or 0),
-        )
+        start = (node.lineno, node.col_offset)
+        end = (node.end_lineno or 0, node.end_col_offset or 0)
         return sum(start <= position < end for position in positions), node.col_offset
 
     with suppress(SyntaxError, ValueError):  # its source is not available

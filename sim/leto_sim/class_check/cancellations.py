@@ -321,10 +321,8 @@ class _RepeatedRun(_Run):
     async def _make_calls(self, functions: Functions, subject: object) -> None:
         deadline_s = time.monotonic() + _REPETITION_TIMEOUTS * self._case.subject.timeout_s
         for duration_s in self._durations_min_s:
-            began_s, task = (
-                time.monotonic(),
-                asyncio.create_task(_call(functions.calls[0], subject)),
-            )
+            began_s = time.monotonic()
+            task = asyncio.create_task(_call(functions.calls[0], subject))
             await self._watch([task])
             if _result_of(task) == NEVER_RETURNS or time.monotonic() > deadline_s:
                 return

@@ -255,10 +255,8 @@ def _find_variables(
     if type(name) is str:
         return [_Expression(_Scope.LOCAL, name, column)]
     # Since Python 3.13, two instructions may be joined. Only the first has a column.
-    first, second = (
-        _Expression(_Scope.LOCAL, name[0], column),
-        _Expression(_Scope.LOCAL, name[1], None),
-    )
+    first = _Expression(_Scope.LOCAL, name[0], column)
+    second = _Expression(_Scope.LOCAL, name[1], None)
     return [second] if _is_store(operation) else [first, second]
 
 

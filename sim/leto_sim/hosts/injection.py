@@ -159,10 +159,8 @@ class _Injection(FaultInterpreter):
                 self._wait_for_rare_call(self._victim_of(fault), rng, remaining_us)
                 return
             case faults.Kill() | faults.CutPower() | faults.Pause() if waits:
-                hosts, is_due = (
-                    [self._victim_of(fault)],
-                    partial(_follows_rule, at_random_call(rng)),
-                )
+                hosts = [self._victim_of(fault)]
+                is_due = partial(_follows_rule, at_random_call(rng))
             case faults.OnLinks(left, right) if waits:
                 is_due = partial(self._is_due_at_send, self._links_between(left, right), rng)
         if is_due is None:

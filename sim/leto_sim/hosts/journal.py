@@ -83,10 +83,8 @@ class HostJournal(TrafficObserver):
         """Add the bytes of a network event to the digest; return True to deliver it."""
         if type(event) is BytesReceived:
             # OpenSSL has a random generator of its own, so ciphertext differs between runs.
-            connection_key, is_handshake = (
-                (table.process.pid, event.connection),
-                event.data.startswith(TLS_HANDSHAKE),
-            )
+            connection_key = (table.process.pid, event.connection)
+            is_handshake = event.data.startswith(TLS_HANDSHAKE)
             is_encrypted = self._is_encrypted.setdefault(connection_key, is_handshake)
             data = b"" if is_encrypted else self._mask_stream(connection_key, event.data)
             self._add_to_digest(table.process.name, data)

@@ -238,10 +238,8 @@ def describe_node(host: MachineState, name_of: NameOf) -> Sequence[str]:
     if host.node is None:
         return ["starting" if host.is_up else "down", *disk_lines]
     status, memory_log = host.node.status, host.node.memory_log
-    voted_for, leader = (
-        _format_node_name(status.voted_for, name_of),
-        _format_node_name(status.leader, name_of),
-    )
+    voted_for = _format_node_name(status.voted_for, name_of)
+    leader = _format_node_name(status.leader, name_of)
     return [
         f"role           {status.role.value}",
         f"term           {status.current_term}, voted for {voted_for}, leader {leader}",

@@ -172,10 +172,8 @@ class Journal:
         A token is a unique marker in a value that a client has written. A position is an index into
         the trace's lines. Each line is cut down to the parts that mention a token or a key.
         """
-        tokens, keys = (
-            _TOKEN.findall(explanation),
-            [key for key, _ in KEY_PATTERN.findall(explanation)],
-        )
+        tokens = _TOKEN.findall(explanation)
+        keys = [key for key, _ in KEY_PATTERN.findall(explanation)]
         positions = {
             *self._lines_of_entries(explanation, keys),
             *map(self._line_of_request, operations),

@@ -74,11 +74,9 @@ def patch_everywhere(find_replacements: Callable[[], Sequence[Replacement]]) -> 
         }
         _BindingCache.bindings = list(_find_bindings(_BindingCache.replacements))
         _BindingCache.modules = modules_fingerprint
-    replacements, bindings, loaded_before = (
-        _BindingCache.replacements,
-        _BindingCache.bindings,
-        set(sys.modules),
-    )
+    replacements = _BindingCache.replacements
+    bindings = _BindingCache.bindings
+    loaded_before = set(sys.modules)
     for binding in bindings:
         binding.swap(binding.replacement, binding.real)
     try:

@@ -157,10 +157,8 @@ async def _leave_unresolved(
     The simulated socket resolves the name itself, which avoids the thread that asyncio would use.
     The result has the format of `getaddrinfo`.
     """
-    host_name, socket_type = (
-        _decode_host_name(address[0], ANY),
-        options.get("type", socket.SOCK_STREAM),
-    )
+    host_name = _decode_host_name(address[0], ANY)
+    socket_type = options.get("type", socket.SOCK_STREAM)
     target = LOCAL_NAMES.get(host_name, host_name), int(address[1] or 0)
     return [(socket.AF_INET, socket_type, options.get("proto", 0), "", target)]
 

@@ -128,10 +128,8 @@ class _SimulatedVfs:
         }
         self._vfs = vfs = _Vfs.from_buffer_copy(self._real)
         vfs.zName = b"leto-sim"
-        vfs.xOpen, vfs.xDelete = (
-            _Open(partial(_call_from_c, self._open)),
-            _Delete(partial(_call_from_c, self._delete)),
-        )
+        vfs.xOpen = _Open(partial(_call_from_c, self._open))
+        vfs.xDelete = _Delete(partial(_call_from_c, self._delete))
         vfs.xRandomness, vfs.xSleep = _Randomness(_fill_randomly), _Sleep(_sleep)
         vfs.xCurrentTimeInt64 = _CurrentTime(_read_clock)
 

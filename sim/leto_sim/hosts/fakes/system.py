@@ -77,10 +77,8 @@ def _get_handler(process: Process, signal_number: int) -> Handler:
 
 
 def _set_handler(process: Process, signal_number: int, handler: Handler) -> Handler:
-    previous, process.signals.handlers[signal_number] = (
-        _get_handler(process, signal_number),
-        handler,
-    )
+    previous = _get_handler(process, signal_number)
+    process.signals.handlers[signal_number] = handler
     return previous
 
 
