@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from leto.kv import KeyValueMachine
+from leto.levels import EFFECTS_LEVEL
 from leto.wal import segment_number
 from leto_sim.systems.servers.checks.bounds import obsolete_files
 from leto_sim.systems.servers.checks.eviction import is_evictable
@@ -21,6 +22,7 @@ from leto_sim.world.time import MS, SECOND, format_duration
 EVICTS: Final = "keys are evicted until the data fits into maxmemory"
 EXPIRED_IS_GONE: Final = "expired keys are deleted even in an idle cluster"
 COMPACTS: Final = "the log is compacted when it has reached its limit"
+SWITCHES_TO_EFFECTS: Final = "a log of calls switches to effects once all hosts are upgraded"
 _TIMEOUT_US: Final = 15 * SECOND
 _POLL_INTERVAL_US: Final = 20 * MS
 _POLLS_PER_WRITE: Final = 10
@@ -60,6 +62,22 @@ def await_expiry(system: ServerSystem) -> None:
         return f"still stores data that expires at {expiry_ms}" if is_due else ""
 
     _await_duty(system, EXPIRED_IS_GONE, find_backlog)
+
+
+def await_effects(system: ServerSystem) -> None:
+    """Run until the log of an object holds effects, unless a host has not been upgraded.
+
+    No program may call: the switch needs every host's digests, and under load one may lag for ever.
+    """
+
+    def find_backlog(machine: ServerMachine) -> str:
+        level = (
+            machine.incarnation.server.status.machine.command_level if machine.incarnation else 0
+        )
+        return f"is at command level {level}" if level < EFFECTS_LEVEL else ""
+
+    if all(machine.newest_level >= EFFECTS_LEVEL for machine in system.cluster.machines):
+        _await_duty(system, SWITCHES_TO_EFFECTS, find_backlog)
 
 
 def await_compaction(system: ServerSystem, write: Callable[[], None]) -> None:
