@@ -121,10 +121,8 @@ class CommandFuzzer(RequestSource):
 
     def _allows(self, syntax: CommandSyntax) -> bool:
         """Return whether this client may send the command."""
-        has_only_fuzzers = (
-            self._cluster.scenario.workload.has_only_fuzzers
-        )  # no other client has data to disturb
-        return syntax.is_admin == self.is_admin and (has_only_fuzzers or not syntax.disturbs_others)
+        is_alone = self._cluster.scenario.workload.is_alone  # no other client has data to disturb
+        return syntax.is_admin == self.is_admin and (is_alone or not syntax.disturbs_others)
 
     def __call__(self) -> Sequence[ClientRequest]:
         """Return the next random pipeline, or `burst_size` of them, and end after the last burst.

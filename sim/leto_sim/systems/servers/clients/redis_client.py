@@ -76,7 +76,6 @@ class RequestSource:
 class ClientBehaviour:
     """The timing of a simulated client, and the probabilities of its less usual actions."""
 
-    begins_us: Micros = 0  # when it first connects
     think_us: Micros = 2_000  # the mean delay before the next pipeline
     idle_us: Micros = 0  # the mean delay if there was nothing to send; 0: use `think_us`
     patience_us: Micros = 6_000_000  # the reply timeout; longer than any server may take
@@ -161,7 +160,7 @@ class RedisClient:
         self._is_dialling = False
         self._parser = ReplyParser()
         self._outstanding: deque[tuple[ClientRequest, Micros]] = deque()
-        self._next_action_at: Micros | None = behaviour.begins_us
+        self._next_action_at: Micros | None = 0
         self._is_reading_paused = False
         self._master_address: str | None = None  # the master's address from a Sentinel's last reply
         self._has_sent_quit = False  # the server should now close the connection

@@ -71,7 +71,7 @@ _DISRUPTIVE_FEATURES: Final = {
         f"CLIENT TRACKING ON BCAST {' '.join(f'PREFIX {number}:' for number in range(60))}",
         f"CLIENT TRACKING ON ; MGET {' '.join(f'key{number}' for number in range(20))}",
     ),
-    "writes that an older node forwards": (
+    "a prefix that only old logs may have": (
         "FORWARDED ticket ( SET string value | GET string | NOSUCH | BLPOP list 0.01 )",
         "MULTI ; FORWARDED ticket SET string value ; FORWARDED ticket EXEC",
     ),

@@ -19,7 +19,12 @@ from leto.server.log.cluster_view import ClusterView
 from leto.server.sharding.restored_log import RestoredLog
 from leto_sim.reports.trace import Journal
 from leto_sim.systems.servers.disk import DiskQueue, DiskTiming, SimulatedDirectory
-from leto_sim.systems.servers.model.connection import RawConnection, describe_replies, words
+from leto_sim.systems.servers.model.connection import (
+    Endpoint,
+    RawConnection,
+    describe_replies,
+    words,
+)
 from leto_sim.systems.servers.network import StreamConditions, StreamNetwork
 from leto_sim.systems.servers.process import MachineClock, SansIoProcess
 from leto_sim.systems.servers.trace import EventRecorder
@@ -43,14 +48,6 @@ class Snapshot:
     index: int
     command_level: int
     store_id: int
-
-
-@attrs.frozen
-class _Endpoint:
-    """The target of a connection. A redirect gives only its address, which is also its name."""
-
-    name: str
-    client_address: str
 
 
 @attrs.define(eq=False)
@@ -233,7 +230,7 @@ class Datacenter(EventRecorder):
     ) -> Reply:
         """Send a command over a new connection, and wait for its reply; or return `NO_REPLY`."""
         replies, request = list[Reply](), words(command)
-        connection = RawConnection(self, _Endpoint(address, address), replies.append)
+        connection = RawConnection(self, Endpoint(address, address), replies.append)
         connection.write(encode_request(request))
         show_result = connection.show([request])
         self.run_until(lambda: replies or connection.is_closed or give_up_if(), _REPLY_TIMEOUT_US)

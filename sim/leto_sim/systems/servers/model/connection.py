@@ -40,6 +40,14 @@ class ServerEndpoint(Protocol):
     def client_address(self) -> str: ...
 
 
+@attrs.frozen
+class Endpoint:
+    """A `ServerEndpoint` of which only the name and the address are known."""
+
+    name: str
+    client_address: str
+
+
 def describe_replies(replies: Sequence[Reply]) -> str:
     return "; ".join(map(repr, replies))[:_TEXT_LENGTH_MAX]
 

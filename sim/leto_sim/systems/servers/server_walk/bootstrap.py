@@ -22,7 +22,7 @@ def bootstrap_without_last_node(system: ServerSystem, operator: RecklessOperator
         PropertyViolated: They create it unasked, although the silent node could have data.
     """
     *early_machines, late_machine = system.cluster.machines
-    if not system.cluster.scenario.join_lists_all_nodes or len(early_machines) <= 1:
+    if not system.cluster.scenario.joins_all or len(early_machines) <= 1:
         return
     system.cluster.kill(late_machine)
     addresses = system.cluster.addresses

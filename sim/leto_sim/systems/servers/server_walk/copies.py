@@ -32,7 +32,7 @@ from leto_sim.systems.servers.file_damage import (
     flip_bit,
     recover_log,
 )
-from leto_sim.systems.servers.model.connection import ClientCall, Connection, words
+from leto_sim.systems.servers.model.connection import ClientCall, Connection, Endpoint, words
 from leto_sim.systems.servers.server_walk.operator import RecklessOperator
 from leto_sim.systems.servers.system import ServerSystem
 from leto_sim.world.result import PropertyViolated
@@ -121,7 +121,7 @@ class CopyMistakes:
             lambda: process.has_ended or scheduler.now >= until, "time stands still"
         )
         if not process.has_ended:
-            self._operator.send(_Endpoint(settings.name, settings.listen), "INFO", "SET key value")
+            self._operator.send(Endpoint(settings.name, settings.listen), "INFO", "SET key value")
             self._system.run_for(HEARTBEAT_US // 2)
         committed = self._cluster.checker_set.configurations.last_committed()
         assert committed is not None, "the cluster has formed"
@@ -254,11 +254,3 @@ class CopyMistakes:
         for leader in self._system.leaders():
             explanation = f"{leader.name} is elected, although {members[0].name} was excluded"
             raise PropertyViolated(EXCLUDED_DOES_NOT_VOTE, explanation, node=leader.name)
-
-
-@attrs.frozen
-class _Endpoint:
-    """The client port of a server that is not a machine's own."""
-
-    name: str
-    client_address: str
