@@ -3,6 +3,7 @@
 import attrs
 import pytest
 
+from leto.levels import OLDEST_SERVED_LEVEL
 from leto.raft.configuration import MemberRole
 from leto.resp import OK
 from leto.server.log.members.founding import FOUNDER_FILE
@@ -151,3 +152,11 @@ def test_a_cluster_that_has_shrunk_to_its_founder_does_not_wait(world, machines,
     restart(founder)
 
     assert OK == world.client(founder).execute("SET a 1")
+
+
+def test_a_founder_raises_the_command_level_before_it_corrects_the_time(world, founder):
+    founder.clock_ahead_ms = 3_600_000
+    world.step_until(lambda: founder.node.status.machine.correction_ms > 0)
+
+    # Snapshots of the first command level have no place for a correction.
+    assert founder.node.status.machine.command_level >= OLDEST_SERVED_LEVEL
