@@ -18,7 +18,7 @@ from leto.resp.length_headers import ARGUMENT_COUNT_BY_HEADER, BULK_LENGTH_BY_HE
 def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, ...]]) -> int:
     """Parse the plain requests that start at `offset`, and append them to `into`.
 
-    A plain request is a complete array of a few short bulk strings. At most `limit` requests are
+    A plain request is a complete array of short bulk strings. At most `limit` requests are
     parsed, and only from the next `WINDOW_BYTES` of the buffer.
 
     The window is split at each CRLF, and every argument's length is checked against its `$n`

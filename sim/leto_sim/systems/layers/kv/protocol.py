@@ -41,7 +41,7 @@ _STRINGS: Final = (
     b"\0\xff \"'\\",
 )
 _LONG_LENGTHS: Final = (255, 256, 1_024, 1_025, 17_000)  # around the ends of the fast paths
-_ARGUMENT_COUNTS: Final = (*(1, 2, 3) * 5, 64, 65, 102)
+_ARGUMENT_COUNTS: Final = (*(1, 2, 3) * 5, 64, 256, 257)  # likewise
 _IGNORED_INPUT: Final = (b"\r\n", b"\n", b"  \r\n", b"*0\r\n", b"*-1\r\n")
 _MALFORMED_REQUESTS: Final = (
     *(b"*x\r\n", b"*2147483648\r\n", b"*+1\r\n", b"*1\r\n:1\r\n", b"*1\r\n$-1\r\n", b"*1\r\n$\r\n"),
