@@ -607,7 +607,7 @@ def serve_leto():
     from leto_adapters.launcher import main
 
     sys.argv = ["leto", "-id", "n1", "-raftdir", "data", "-listen", f"n1:{PORT}"]
-    sys.argv += ["-raftbind", "n1:7000"]
+    sys.argv += ["-raftbind", "n1:7000", "-protected-mode", "no"]
     sys.exit(main())
 
 
