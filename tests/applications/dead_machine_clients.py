@@ -90,7 +90,8 @@ match ROLE:
     case "rq":
         rq.Worker(ARGUMENTS, connection=connect()).work()
     case "celery":
-        create_app().worker_main(["worker", "-c1", "-Q", *ARGUMENTS, "-n", *ARGUMENTS])
+        flags = ["--without-mingle", "-c1", "-Q", *ARGUMENTS, "-n", *ARGUMENTS]
+        create_app().worker_main(["worker", *flags])
     case "one-command" | "pipeline":
         count_while_held(ROLE, int(*ARGUMENTS), OPTIONS)
     case "bulk-pipeline":
