@@ -38,6 +38,7 @@ def take_plain(buffer: bytes, offset: int, limit: int, into: list[tuple[bytes, .
         count = ARGUMENT_COUNT_BY_HEADER.get(lines[start_line], last_line)
         end_line = start_line + 1 + 2 * count
         if end_line > last_line:
+            limit = 0  # it is incomplete or not plain, so `_take_by_lengths` would fail too
             break
         if count == 3:  # noqa: PLR2004 - unrolled for SET, and below for GET
             name_header, name, key_header, key, value_header, value = lines[
