@@ -38,7 +38,7 @@ _EXEC: Final = (b"EXEC",)
 class ExecBarrier(PendingWrite):
     """The transaction without commands that holds back an EXEC. Its client gets no reply."""
 
-    __slots__ = ("_end_watch", "_transaction", "_watch", "timeout_error")
+    __slots__ = ("_end_watch", "_has_released", "_transaction", "_watch", "timeout_error")
 
     def __init__(
         self,
@@ -53,20 +53,30 @@ class ExecBarrier(PendingWrite):
         self._watch = client.watch
         self._transaction = transaction
         self._end_watch = end_watch
+        self._has_released = False
+
+    def is_dropped(self) -> bool:
+        """Return whether the client has left before the release, whose reply is empty too."""
+        return not self._has_released and super().is_dropped()
 
     def resolve(self, replies: Sequence[Reply]) -> None:
         """Release the EXEC, which fails if the tokens have changed."""
         if not self.is_unresolved():
             self._end_watch()  # the EXEC has timed out, or its client is gone
-        elif replies[0] is NULL_ARRAY and self._watch is not None:
+            return
+        if replies[0] is NULL_ARRAY and self._watch is not None:
             self._watch.has_changed = True
-        self.resolve_encoded([])
+        self._release()
 
     def reject(self, error: ErrorReply) -> None:
         """Release the EXEC, which then replies with this error."""
         if self.is_unresolved():
             self._transaction.barrier_error = error
-            self.resolve_encoded([])
+            self._release()
+
+    def _release(self) -> None:
+        self._has_released = True
+        self.resolve_encoded([])
 
 
 class WatchHandover:
