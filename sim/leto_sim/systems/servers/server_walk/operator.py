@@ -151,6 +151,8 @@ class RecklessOperator(ServerOperator):
         A node accepts a removal notice only from a leader that is in its own configuration. One
         that the leader is admitting again is not removed, even if that is not committed yet.
         """
+        if machine.has_started and machine.process_and_incarnation[1].status.was_admitted:
+            self._stop_awaiting_rejection(machine)
         cluster, leader = self._cluster, leader_among(self._cluster.shard_mates(machine))
         if leader is not None and leader.status.is_ready and machine.has_started:
             status = machine.process_and_incarnation[1].status
@@ -183,7 +185,19 @@ class RecklessOperator(ServerOperator):
         ):
             explanation = f"{machine.name} exits although it is still a member: {stop.message}"
             raise PropertyViolated(NO_UNEXPECTED_EXIT, explanation, node=machine.name)
+        self._stop_awaiting_rejection(machine)
         self._rejoin_empty(machine)
+
+    def _stop_awaiting_rejection(self, machine: ServerMachine) -> None:
+        """End the replacement of a lost disk, if one is pending: the new node has been admitted.
+
+        The careful operator removes the old member when the new node is rejected. If the LEAVE of
+        `remove` takes effect first, that rejection never comes.
+        """
+        if machine.awaits_old_member_removal:
+            machine.awaits_old_member_removal = False
+            if super().is_removing(machine):
+                self._removal = None
 
     def _rejoin_empty(self, machine: ServerMachine) -> None:
         """Wipe a stopped machine, and let it join through all the others of its shard."""
