@@ -42,7 +42,7 @@ BUG_TYPES: Final = (
 
 
 class Handling(Enum):
-    """What has become of an exception that has not ended its process."""
+    """The way in which a process has handled an exception and kept running."""
 
     LOGGED = "the program has caught and logged it"
     UNHANDLED = "it has ended a task, callback or handler"
