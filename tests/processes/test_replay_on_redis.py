@@ -7,6 +7,7 @@ that another client's has interrupted. With shards, all keys of a round get one 
 
 import random
 import re
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import cache, partial
@@ -21,6 +22,7 @@ from leto.kv import command_for, keys_with_flags
 from leto.kv.sharding.slots import SEVERAL_SLOTS, slot_of_request
 from leto.resp import ErrorReply, MapReply, SetReply
 from leto.resp.doubles import parse_double
+from leto_adapters.cluster_client.connection import Unreachable
 from leto_adapters.commands import split
 from leto_adapters.processes import NodeProcess
 from tests.properties import (
@@ -255,21 +257,24 @@ def test_concurrent_clients_get_the_replies_of_redis(
 
 def test_the_replies_stay_those_of_redis_across_a_split_and_a_planned_stop(new_node, redis_server):
     old, leader, *others = start_nodes(new_node, "old", "new1", "new2", "new3")
+    stop_has_begun = threading.Event()
 
     def split_and_stop():
         assert 0 == split.main(["new1", "new2", "new3", "-a", str(old.port), *SPLIT_FLAGS])
         if not leader.is_leading():
             next(filter(NodeProcess.is_leading, others)).execute("RAFT", "TRANSFER", leader.name)
+        stop_has_begun.set()
         assert 0 == leader.stop()
 
-    ports = [old.port, others[0].port]
-    with (
-        closing(compare_rounds(ports, redis_server, HASH_TAGS, 100)) as rounds,
-        ThreadPoolExecutor() as pool,
-    ):
+    compare = partial(compare_rounds, [old.port, others[0].port], redis_server, HASH_TAGS, 100)
+    with closing(compare()) as rounds, ThreadPoolExecutor() as pool:
         next(rounds)
         changes = pool.submit(split_and_stop)
-        while not changes.done():
-            next(rounds)
+        try:
+            while not changes.done():
+                next(rounds)
+        except Unreachable:  # a write that is on its way to the exiting node has an unknown outcome
+            assert stop_has_begun.is_set()
         changes.result()
+    with closing(compare()) as rounds:
         assert next(rounds) + next(rounds) > 0
