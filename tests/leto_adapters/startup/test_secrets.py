@@ -132,7 +132,7 @@ def test_the_secret_is_rotated_without_a_failed_write(run_node, monkeypatch):
 @pytest.mark.parametrize("run_node", [run_object, run_database])
 def test_a_secret_is_added_without_a_failed_write(run_node):
     def test(world):
-        site = Site(world, run_node)
+        site = Site(world, run_node, secret_optional=True)
         site.restart(secret="new", secret_optional=True)
         assert "remove secret_optional=" in info()
         site.restart(secret="new")
