@@ -23,6 +23,12 @@ from tests.support.sites import KEY_PREFIXES, Site, address
 pytestmark = pytest.mark.plain
 
 HOUR_MS = 3_600_000
+LEVELS_OF_A_RELEASE = (
+    "leto.kv.KeyValueMachine.newest_level",
+    "leto.kv.KeyValueMachine.oldest_served_level",
+    "leto.server.sharding.restored_log.OLDEST_SERVED_LEVEL",
+    "leto_adapters.restoring.repair.OLDEST_SERVED_LEVEL",
+)
 
 
 class Story:
@@ -275,8 +281,8 @@ def is_named(index, losses):
 )
 def test_no_write_is_lost_unannounced_and_none_returns(tmp_path, monkeypatch, seed):
     if seed % 4 == 3:
-        monkeypatch.setattr("leto.kv.KeyValueMachine.newest_level", 8)  # which records nothing
-        monkeypatch.setattr("leto.kv.KeyValueMachine.oldest_served_level", 8)
+        for name in LEVELS_OF_A_RELEASE:
+            monkeypatch.setattr(name, 8)  # which records nothing
     with closing(Story(tmp_path.resolve(), seed)) as story:
         rng = story.rng
         events = [story.elect, story.jump_clocks, story.split, story.cancel_split]
