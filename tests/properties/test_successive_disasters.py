@@ -80,6 +80,13 @@ class Story:
         self.site.start(leader)
         self.site.world.run(3_000)
 
+    def restart_all(self):
+        machines = [machine for shard in self.site.shards for machine in shard]
+        for act in (self.site.stop, self.site.start):
+            for machine in machines:
+                act(machine)
+        self.site.world.run(3_000)
+
     def jump_clocks(self):
         self.site.set_clocks(self.rng.choice([HOUR_MS, -HOUR_MS, 9_600 * HOUR_MS]))
         self.write()
@@ -288,7 +295,10 @@ def test_no_write_is_lost_unannounced_and_none_returns(tmp_path, monkeypatch, se
         events = [story.elect, story.jump_clocks, story.split, story.cancel_split]
         events += [story.start_staging, story.try_restore]
         disasters = [story.lose_majority] * 2 + [story.lose_disks, story.damage_disks, story.flush]
-        for _ in range(rng.randint(2, 4)):
+        for remaining_count in reversed(range(rng.randint(2, 4))):
+            if seed % 8 == 7 and not remaining_count:  # this release meets the unrecorded history
+                monkeypatch.undo()
+                story.restart_all()
             for happen in (*rng.sample(events, rng.randrange(3)), rng.choice(disasters)):
                 print(happen.__name__)  # noqa: T201 - shown on failure
                 story.note_truth()
