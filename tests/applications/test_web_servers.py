@@ -30,14 +30,13 @@ from tests.support.database_processes import (
     processes_with_file,
 )
 from tests.support.real_nodes import free_ports
-from tests.support.releases import unpack
+from tests.support.releases import PREVIOUS_RELEASE, unpack
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(2400)]
 
 SITE = Path(__file__).with_name("database_site")
 ROUNDS = int(os.environ.get("ROUNDS", "20"))
 HANG_S = 90
-RELEASE_WITH_THREAD = "5d3008b6"
 GUNICORN = "gunicorn wsgi -w 2 -b 127.0.0.1:{port} --timeout 200 --graceful-timeout 200"
 SERVERS = {
     "gunicorn-sync": GUNICORN,
@@ -250,47 +249,39 @@ def test_hosts_are_recycled_reloaded_and_restarted_one_at_a_time(tmp_path, serve
             host.wait_for_workers()
 
 
-def test_hosts_whose_workers_run_the_node_are_upgraded_and_rolled_back(tmp_path):
-    unpack(RELEASE_WITH_THREAD, tmp_path / "old")
+def test_hosts_are_upgraded_and_rolled_back_one_worker_at_a_time(tmp_path):
+    old_release = unpack(PREVIOUS_RELEASE, tmp_path / "old")
 
-    def install_old_release(host):
-        (host.folder / "release").symlink_to(tmp_path / "old")
+    def release_of_node(host):
+        return info_of(host.address)["leto_version"]
 
-    def runs_in_own_process(host):
-        return node_pid(host.directory) in node_processes(host.directory)
-
-    def replace_worker(host, pid):
-        known_workers = {each["pid"] for each in host.outcomes()}
-        os.kill(pid, signal.SIGTERM)
-        host.wait_for_commit(known_workers)
+    def replace_workers(host):
+        """Return the node's release once both workers run the one that is installed now."""
+        host.wait_for_workers()
+        (first, second), old_node = host.workers(), node_pid(host.directory)
+        os.kill(first, signal.SIGTERM)
+        host.wait_for_commit({first, second})
+        assert old_node == node_pid(host.directory)  # the other worker still needs it
+        os.kill(second, signal.SIGTERM)
+        wait_for(lambda: node_pid(host.directory) not in {0, old_node})
+        host.wait_for_workers({first, second})
+        return release_of_node(host)
 
     with hosts_under_load(tmp_path, "gunicorn-sync") as hosts:
         for host in hosts:
-            install_old_release(host)
+            (host.folder / "release").symlink_to(old_release)
             host.start()
 
         for host in hosts:
-            host.wait_for_commit()
-            hosting_worker = node_pid(host.directory)
-            host.wait_for_commit({hosting_worker})
-            [other_worker] = {each["pid"] for each in host.outcomes()} - {hosting_worker}
-            (host.folder / "release").unlink()
-            replace_worker(host, other_worker)  # a new worker uses an old node
-            assert hosting_worker == node_pid(host.directory)
-            replace_worker(host, hosting_worker)
-            assert runs_in_own_process(host)
+            host.wait_for_workers()
+            old_version, link = release_of_node(host), host.folder / "release"
+            link.unlink()
+            assert old_version != replace_workers(host)
             if host is hosts[0]:
-                host.wait_for_workers()
-                install_old_release(host)
-                first, second = host.workers()
-                replace_worker(host, first)  # an old worker uses a new node
-                assert runs_in_own_process(host)
-                replace_worker(host, second)
-                assert not node_processes(host.directory)
-                (host.folder / "release").unlink()
-                host.reload()
-
-        wait_for(lambda: all(map(runs_in_own_process, hosts)))
+                link.symlink_to(old_release)
+                assert old_version == replace_workers(host)
+                link.unlink()
+                assert old_version != replace_workers(host)
 
 
 POOLED_IN_MASTER = """
