@@ -1,4 +1,4 @@
-"""A source transformation that expands attrs classes into plain classes for mypyc.
+"""Source transformations of classes for mypyc, which mainly expand attrs classes into plain ones.
 
 mypyc can give a class a fixed attribute layout only if no decorator recreates the class at import
 time. So this module removes `attrs.define` and `attrs.frozen`, and generates `__init__`, `__eq__`,
@@ -120,6 +120,22 @@ def expand_classes(source: str, *, allows_subclasses: bool = False) -> str:
     return ast.unparse(ast.Module(body, type_ignores=[])) + "\n"
 
 
+def define_truth(source: str) -> str:
+    """Return a module's source code, in which each class with `__len__` also has `__bool__`.
+
+    mypyc 2.4 ignores `__len__` when it tests a value of the type `X | None`, so an empty collection
+    would be true.
+    """
+    module = ast.parse(source)
+    for node in ast.walk(module):
+        if isinstance(node, ast.ClassDef):
+            methods = _method_names(node)
+            if "__len__" in methods and "__bool__" not in methods:
+                method = _method("__bool__(self) -> bool", ["return len(self) != 0"])
+                node.body.extend(ast.parse(method).body)
+    return ast.unparse(module) + "\n"
+
+
 def _expand_class(
     node: ast.ClassDef, decorator: ast.expr, *, allows_subclasses: bool
 ) -> list[ast.stmt]:
@@ -133,9 +149,7 @@ def _expand_class(
             else field
             for field in fields
         ]
-    own_methods = {
-        statement.name for statement in node.body if isinstance(statement, ast.FunctionDef)
-    }
+    own_methods = _method_names(node)
     if any(not ast.unparse(base).startswith("Generic[") for base in node.bases):
         raise NotTranslated(f"{node.name} has a base, whose fields are unknown")
     if any(re.search(r"\.(default|validator)$", decorator) for decorator in _decorators(node)):
@@ -253,6 +267,10 @@ def _options(call: ast.expr, known: frozenset[str]) -> dict[str, str]:
     if call.args or not options.keys() <= known:
         raise NotTranslated(ast.unparse(call))
     return options
+
+
+def _method_names(node: ast.ClassDef) -> set[str]:
+    return {statement.name for statement in node.body if isinstance(statement, ast.FunctionDef)}
 
 
 def _decorators(node: ast.ClassDef) -> Iterator[str]:

@@ -8,7 +8,7 @@ import attrs
 import pytest
 
 from tools.native import fields
-from tools.native.classes import NotTranslated, expand_classes
+from tools.native.classes import NotTranslated, define_truth, expand_classes
 
 SOURCE = '''
 """A module as Leto's are."""
@@ -145,6 +145,22 @@ def test_and_refuses_what_it_refused(plain, written, call):
 def test_what_is_not_understood_is_refused(source):
     with pytest.raises(NotTranslated):
         expand_classes(source)
+
+
+def test_a_class_with_a_length_gets_the_same_truth_from_a_method():
+    """Without `__bool__`, mypyc takes an empty value of the type `Bag | None` to be true."""
+    source = "class Bag:\n    size = 0\n    def __len__(self):\n        return self.size\n"
+    bag = run("bags", define_truth(source)).Bag()
+
+    assert bag.__bool__() is False
+    bag.size = 2
+    assert bag.__bool__() is True
+
+
+def test_a_class_keeps_its_own_truth():
+    source = "class Bag:\n    def __len__(self): return 0\n    def __bool__(self): return True\n"
+
+    assert run("bags", define_truth(source)).Bag()
 
 
 def test_a_module_without_such_classes_stays_as_it_is():
