@@ -1,6 +1,7 @@
 """Build the playground as a folder of static files, build/playground: `make playground`.
 
-This needs Pyodide in tools/playground/node_modules (`npm ci --prefix tools/playground`).
+This needs Pyodide in tools/playground/node_modules (`npm ci --prefix tools/playground`). It has
+Python 3.14, so the modules that the page imports must also run there.
 """
 
 import json
@@ -18,8 +19,8 @@ HERE: Final = Path(__file__).resolve().parent
 ROOT: Final = HERE.parents[1]
 TARGET: Final = ROOT / "build" / "playground"
 PYODIDE: Final = (
-    "pyodide.js",
-    "pyodide.asm.js",
+    "pyodide.mjs",
+    "pyodide.asm.mjs",
     "pyodide.asm.wasm",
     "pyodide-lock.json",
     "python_stdlib.zip",

@@ -7,7 +7,7 @@ const ACTION_CONTROLS = "#repair, #faults, #bug, #add, #step, .server input, .se
 if (location.protocol === "file:") {
   $("loading-text").textContent = "Browsers run the playground only from a web server: use `make playground`.";
 }
-const worker = new Worker("worker.js");
+const worker = new Worker("worker.js", { type: "module" });
 let states = [];  // of the current cluster, oldest first
 let pastState = null;  // the state that the slider has selected; null in the present
 let speed = "full";

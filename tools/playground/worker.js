@@ -1,6 +1,6 @@
 // Runs the servers beside the page, so that drawing never waits for Python.
 
-importScripts("pyodide.js");
+import { loadPyodide } from "./pyodide.mjs";
 
 const VERSION = "@@VERSION@@";
 const FILES = JSON.parse('@@FILES@@');  // name -> bytes
