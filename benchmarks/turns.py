@@ -125,7 +125,7 @@ class Machine:
     """One server, its connections, and a fake disk that completes jobs without storing data."""
 
     def __init__(
-        self, settings: Settings, cluster: "Cluster", own: StateMachine | None = None
+        self, settings: Settings, cluster: Cluster, own: StateMachine | None = None
     ) -> None:
         machine = None if own is None else ObjectMachine(own)
         self.server = Server(settings, random.Random(settings.name), machine=machine)

@@ -159,5 +159,5 @@ def decode_lineage(text: str) -> Lineage:
                 for record in json.loads(text or "[]")
             ]
         )
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, OverflowError, RecursionError:
         return ()

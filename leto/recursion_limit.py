@@ -6,12 +6,9 @@ between nodes. Retrying such a command with the full limit makes the outcome det
 
 import sys
 from collections.abc import Callable
-from typing import TypeVar
-
-ResultT = TypeVar("ResultT")
 
 
-def call_with_full_stack(function: Callable[[], ResultT]) -> ResultT:
+def call_with_full_stack[ResultT](function: Callable[[], ResultT]) -> ResultT:
     """Call `function` with the whole recursion limit available, as if the stack were empty.
 
     That is more than any node has left when it applies a command. So a call that succeeded on any

@@ -24,7 +24,7 @@ class Rope:
 
     __slots__ = ("_size_bytes", "parts")
 
-    def __init__(self, bodies: "Iterable[Body]") -> None:
+    def __init__(self, bodies: Iterable[Body]) -> None:
         """Collect byte strings, and the parts of other ropes, without copying their content."""
         self.parts: list[bytes] = []
         for body in bodies:

@@ -23,6 +23,9 @@ jobs:
           fetch-depth: 0  # the tests of upgrades run earlier releases
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: "3.15"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "26"
       - uses: mamba-org/setup-micromamba@v2
       - run: .ci/run

@@ -9,10 +9,8 @@ objects may close their numbers later, which belong to other files by then.
 import asyncio
 import os
 from collections.abc import Callable, Iterable
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary
-
-OwnerT = TypeVar("OwnerT")
 
 CLOSED: Final = -1  # as `fileno` of a socket returns it
 
@@ -29,7 +27,9 @@ class _Fork:
 _owners: Final = WeakKeyDictionary[object, _Registration]()
 
 
-def keep_from_children(owner: OwnerT, descriptors_of: Callable[[OwnerT], Iterable[int]]) -> None:
+def keep_from_children[OwnerT](
+    owner: OwnerT, descriptors_of: Callable[[OwnerT], Iterable[int]]
+) -> None:
     """Let each child of this process give up the descriptors that `owner` has at the fork.
 
     `descriptors_of` may return `CLOSED` ones. It must not refer to `owner`, which is held weakly.

@@ -94,7 +94,7 @@ LEVELS: Final = {level.value: number for level, number in _LEVELS.items()}
 class DroppingHandler(QueueHandler):
     """A handler that queues records for the log thread, and drops them while the queue is full."""
 
-    def __init__(self, queue: "Queue[logging.LogRecord | None]") -> None:
+    def __init__(self, queue: Queue[logging.LogRecord | None]) -> None:
         super().__init__(queue)
         self._lines = queue
         self._dropped_count = 0

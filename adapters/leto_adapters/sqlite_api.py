@@ -51,7 +51,7 @@ def function_address(name: str) -> int:
     return _addresses()[name]
 
 
-def default_vfs() -> "Vfs":
+def default_vfs() -> Vfs:
     """Return the VFS with which `sqlite3` opens files now. It raises as `function_address` does."""
     vfs: Vfs = _FIND_VFS(function_address("vfs_find"))(None).contents
     return vfs

@@ -48,6 +48,6 @@ def _git_commit(sources: Path) -> str:
         result = subprocess.run(  # noqa: S603 - the command is constant
             [*command, "--dirty=.modified"], cwd=sources, capture_output=True, text=True, check=True
         )
-    except (OSError, subprocess.CalledProcessError):  # no git, or an untrusted repository owner
+    except OSError, subprocess.CalledProcessError:  # no git, or an untrusted repository owner
         return ""
     return result.stdout.strip()

@@ -519,7 +519,7 @@ def measure(directory: Path | None, only: str) -> Fortnight:
             for _ in clients:
                 try:
                     return clients[0].execute_command(*words)
-                except (redis.ConnectionError, redis.TimeoutError):
+                except redis.ConnectionError, redis.TimeoutError:
                     clients.append(clients.pop(0))
                     if words[0] not in {"SET", "DEL", "LRANGE"}:
                         raise  # it may have been applied, and is not idempotent

@@ -47,7 +47,7 @@ class _Host:
     """A node, its mailbox and its timer."""
 
     node: Node
-    mailbox: "detangle.net.Mailbox"
+    mailbox: detangle.net.Mailbox
     names: dict[NodeId, str]
     events: int = 0
     timer: asyncio.TimerHandle | None = None

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Hashable, Sequence
 from heapq import heapify, heappop, heappush
 from random import Random
-from typing import Final, Generic, TypeAlias
+from typing import Final, TypeAlias
 
 import attrs
 from detangle import lin
@@ -25,11 +25,9 @@ from detangle import lin
 from benchmarks.support.report import middle, parser, run, seconds, table
 from leto_sim.lincheck.model import (
     IMPOSSIBLE,
-    CommandT,
     Impossible,
     Model,
     Operation,
-    ResultT,
     States,
     Verdict,
 )
@@ -127,7 +125,7 @@ class Store(Model[StoreCommand, str]):
 
 
 @attrs.define(eq=False)
-class _Pending(Generic[CommandT, ResultT]):
+class _Pending[CommandT, ResultT]:
     key: Hashable
     command: CommandT
     invoked: float
@@ -135,11 +133,11 @@ class _Pending(Generic[CommandT, ResultT]):
     returned: float | None = None
 
 
-Perform: TypeAlias = Callable[[Hashable, CommandT], ResultT | None]
+type Perform[CommandT, ResultT] = Callable[[Hashable, CommandT], ResultT | None]
 """A function that applies a command to a key atomically."""
 
 
-def draw_history(
+def draw_history[CommandT, ResultT](
     rng: Random,
     perform: Perform[CommandT, ResultT],
     draw: Callable[[Random, int], tuple[Hashable, CommandT]],
@@ -173,7 +171,7 @@ def draw_history(
     return _ranked(ended)
 
 
-def _ranked(
+def _ranked[CommandT, ResultT](
     ended: Sequence[_Pending[CommandT, ResultT]],
 ) -> list[Operation[CommandT, ResultT]]:
     """Convert the records to operations, replacing each timestamp with its rank."""
@@ -322,7 +320,7 @@ def _register_for_detangle(operation: RegisterOperation) -> tuple[str, object]:
             return "cas", (expected, value)
 
 
-def _for_detangle(
+def _for_detangle[CommandT, ResultT](
     history: Sequence[Operation[CommandT, ResultT]],
     translate: Callable[[Operation[CommandT, ResultT]], tuple[str, object]],
 ) -> Sequence[lin.Operation]:
@@ -434,7 +432,7 @@ def _peer_check(
     return judge
 
 
-def _row(
+def _row[CommandT, ResultT](
     name: str,
     histories: Sequence[Sequence[Operation[CommandT, ResultT]]],
     model: Model[CommandT, ResultT],

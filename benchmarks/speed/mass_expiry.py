@@ -82,7 +82,7 @@ def probe(port: int, command: Sequence[str | int], is_done: Event) -> tuple[floa
             started_s = time.monotonic()
             try:
                 client.call(*command)
-            except (Refused, Unknown):
+            except Refused, Unknown:
                 error_count += 1
             longest_s = max(longest_s, time.monotonic() - started_s)
     return longest_s, error_count

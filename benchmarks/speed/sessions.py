@@ -216,7 +216,7 @@ def count_keys(server: Node | RedisServer) -> object:
     try:
         with Client(server.port) as client:
             return client.call("DBSIZE")
-    except (NotSent, Refused, Unknown):
+    except NotSent, Refused, Unknown:
         return None
 
 

@@ -63,7 +63,7 @@ class Load:
         """The load in redis-benchmark's notation, such as `c=50 P=16`."""
         return f"c={self.clients} P={self.pipeline}"
 
-    def scaled(self, factor: float) -> "Load":
+    def scaled(self, factor: float) -> Load:
         """Return this load with more or fewer requests, but at least a pipeline for each client."""
         requests = max(round(self.requests * factor), self.clients * self.pipeline)
         return attrs.evolve(self, requests=requests)

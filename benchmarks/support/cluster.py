@@ -54,7 +54,7 @@ class Node:
         try:
             with Client(self.port, timeout_s=ASK_WITHIN_S) as client:
                 return client.call(*arguments)
-        except (NotSent, Refused, Unknown):
+        except NotSent, Refused, Unknown:
             return None
 
     @property
@@ -299,7 +299,7 @@ def _answers(port: int) -> bool:
     try:
         with Client(port) as client:
             return client.call("PING") is True
-    except (NotSent, Refused, Unknown):
+    except NotSent, Refused, Unknown:
         return False
 
 

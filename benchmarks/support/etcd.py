@@ -56,7 +56,7 @@ class EtcdNode:
         try:
             with urllib.request.urlopen(request, timeout=ASK_WITHIN_S) as answer:  # noqa: S310
                 return cast("dict[str, object]", json.load(answer))
-        except (OSError, urllib.error.URLError, ValueError):
+        except OSError, urllib.error.URLError, ValueError:
             return {}
 
 

@@ -84,7 +84,7 @@ class Host:
         """Reconnect the machine after `unplug`."""
         _ip("link", "set", f"letov{self.number}", "up")
 
-    def ignore(self, other: "Host") -> None:
+    def ignore(self, other: Host) -> None:
         """Drop the packets to `other`. Packets in the opposite direction still arrive."""
         _ip("-n", self._namespace, "route", "add", "blackhole", f"{other.address}/32")
 

@@ -176,15 +176,15 @@ class History:
         """Return whether it has such a copy."""
         return any(copy.medium in media for copy in self.copies)
 
-    def has_fewer_slots_than(self, other: "History") -> bool:
+    def has_fewer_slots_than(self, other: History) -> bool:
         """Return whether its shard is known to be the smaller one, as after a split."""
         return bool(self.slots and other.slots and len(self.slots) < len(other.slots))
 
-    def names_as_ancestor(self, other: "History") -> bool:
+    def names_as_ancestor(self, other: History) -> bool:
         """Return whether it is of the same cluster as `other`, or says that it descends from it."""
         return any(other.cluster_id in copy.ancestor_ids for copy in self.copies)
 
-    def is_sibling_of(self, other: "History") -> bool:
+    def is_sibling_of(self, other: History) -> bool:
         """Return whether both began with a plain restore of the same parent."""
         parent_ids = [
             branch.parent_id

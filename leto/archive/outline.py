@@ -91,7 +91,7 @@ class Outline:
             return max([each.term for each in self.samples if each.entry_index == index], default=0)
         return max([each.term for each in self.samples if each.entry_index <= index])
 
-    def with_states(self, states: Sequence[Sample]) -> "Outline":
+    def with_states(self, states: Sequence[Sample]) -> Outline:
         """Add the positions of backups or snapshots, which may have writes that the log lacks."""
         unlogged = [s for s in states if not any(s.entry_index in run for run in self.runs)]
         return attrs.evolve(
@@ -100,7 +100,7 @@ class Outline:
             last_write=max([self.last_write, *unlogged]),
         )
 
-    def before(self, index: Index) -> "Outline":
+    def before(self, index: Index) -> Outline:
         """Return the outline of the entries before `index`."""
         if index > self.last_id.index:
             return self

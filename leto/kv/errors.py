@@ -1,14 +1,10 @@
 """The error replies of commands, worded as in Redis, and the exception that returns one."""
 
 from collections.abc import Callable
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from leto.resp import ErrorReply
 from leto.steps import EarlyResult
-
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
-Value = TypeVar("Value")
 
 
 class CommandError(EarlyResult):
@@ -24,7 +20,7 @@ class CommandError(EarlyResult):
         self.reply = reply
 
 
-def call_or_error_reply(
+def call_or_error_reply[**Arguments, Result](
     function: Callable[Arguments, Result], *arguments: Arguments.args, **options: Arguments.kwargs
 ) -> Result | ErrorReply:
     """Call a function and return its result, or the reply of the `CommandError` that it raises."""
@@ -34,7 +30,7 @@ def call_or_error_reply(
         return error.reply
 
 
-def required(value: Value | None, otherwise: ErrorReply) -> Value:
+def required[Value](value: Value | None, otherwise: ErrorReply) -> Value:
     """Return `value`, or raise `CommandError` with the error `otherwise` if it is None."""
     if value is None:
         raise CommandError(otherwise)

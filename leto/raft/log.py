@@ -40,7 +40,7 @@ class Log:
     # Prefix sums of the entry sizes: one element for `before_log`, then one for each entry,
     # including released ones. The size of a range is a subtraction, and a size limit is found by
     # binary search.
-    _cumulative_bytes: "array[int]" = attrs.field(init=False, factory=lambda: array("Q", [0]))
+    _cumulative_bytes: array[int] = attrs.field(init=False, factory=lambda: array("Q", [0]))
     # `before_log`, and the first released entry of each later term.
     _term_starts: list[EntryId] = attrs.field(init=False)
 

@@ -7,7 +7,7 @@ are functions in `election`, `replication`, `commitment`, `snapshots`, `membersh
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, ParamSpec
+from typing import Final
 
 import attrs
 
@@ -27,7 +27,6 @@ from leto.raft.traces import Record
 from leto.raft.types import EntryId, Index, Micros, NodeId, RequestId, Rng, Term
 from leto.raft.write_queue import WriteQueue
 
-Fields = ParamSpec("Fields")
 # The range of campaign timeouts at the start of a fast failover: several times as long as an
 # election takes on busy nodes in one data centre.
 FAST_FAILOVER_TIMEOUT_MIN_US: Final = 50_000
@@ -174,7 +173,7 @@ class State:
         self.ids_issued += 1
         return self.incarnation << 32 | self.ids_issued
 
-    def trace(
+    def trace[**Fields](
         self, record: Callable[Fields, Record], *args: Fields.args, **kwargs: Fields.kwargs
     ) -> None:
         """Emit a `Trace` of `record(*args, **kwargs)`, if tracing is enabled."""

@@ -11,7 +11,7 @@ Invariants:
 """
 
 from collections.abc import Iterable, Sized
-from typing import Final, TypeVar, cast, get_args
+from typing import Final, cast, get_args
 
 import attrs
 
@@ -40,8 +40,6 @@ from leto.raft.events import (
 from leto.raft.messages import Message
 from leto.raft.state import State
 from leto.raft.types import EntryId, Index
-
-_T = TypeVar("_T")
 
 EXEMPT_EVENTS: Final = frozenset({Applied, ReadRequested, TimerFired, Written})
 """The frequent events that need no call of `validate`.
@@ -103,7 +101,7 @@ def _validate_rare_event(state: State, event: Event) -> Event:
 # --- types ----------------------------------------------------------------------------
 
 
-def _to_tuple(items: Iterable[_T], name: str) -> tuple[_T, ...]:
+def _to_tuple[T](items: Iterable[T], name: str) -> tuple[T, ...]:
     """Read all of `items` now, because a generator can be read only once, and may raise."""
     try:
         iterator = iter(items)

@@ -9,7 +9,7 @@
 from collections.abc import Mapping
 from contextlib import suppress
 from operator import is_
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias
 
 import attrs
 
@@ -21,7 +21,6 @@ from leto.replicated.mutable_parts import records_in
 from leto.replicated.value_types import ValueType
 
 Fields: TypeAlias = dict[str, Field | NestedMachine]
-StoredTypeT = TypeVar("StoredTypeT", bound=ValueType | CollectionType)
 
 
 def fields_of(
@@ -74,7 +73,9 @@ class _Analysis:
         return [type.__subclasses__(cls) for records in self._records.values() for cls in records]
 
 
-def _copy_type(stored_type: StoredTypeT, copies: dict[int, Any]) -> StoredTypeT:
+def _copy_type[StoredTypeT: ValueType | CollectionType](
+    stored_type: StoredTypeT, copies: dict[int, Any]
+) -> StoredTypeT:
     """Copy a stored type and those that it refers to. `copies` has the finished ones, by `id`."""
     if id(stored_type) not in copies:
         copy = copies[id(stored_type)] = object.__new__(type(stored_type))

@@ -5,7 +5,7 @@ Every way to read an element leads through `__getitem__`, which returns a copy.
 
 import operator
 from collections.abc import ItemsView, Iterable, Iterator, ValuesView
-from typing import TYPE_CHECKING, Any, Self, SupportsIndex, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, SupportsIndex, cast
 
 from leto.replicated.changes import UndoLog
 from leto.replicated.contents import SharedDict, SharedList, isolated
@@ -16,12 +16,8 @@ from leto.replicated.working_copies import RUNNING_COMMAND
 if TYPE_CHECKING:
     from leto.replicated.value_types import ValueType
 
-K = TypeVar("K")
-V = TypeVar("V")
-T = TypeVar("T")
 
-
-class CopyingDict(SharedDict[K, V]):
+class CopyingDict[K, V](SharedDict[K, V]):
     """A dict whose values may have mutable parts, so that each read returns a copy."""
 
     __slots__ = ()
@@ -32,7 +28,7 @@ class CopyingDict(SharedDict[K, V]):
         return cast("V", value_type.read(stored, self.undo_log, self, self, key))
 
     def get(self, key: K, default: Any = None) -> Any:  # noqa: ANN401 - same as `dict`
-        return self[key] if key in self else default  # noqa: SIM401 - this is `get`
+        return self[key] if key in self else default
 
     def values(self) -> Any:  # noqa: ANN401 - a view like that of `dict`
         return _ReversibleValues(isolated(self))
@@ -41,21 +37,21 @@ class CopyingDict(SharedDict[K, V]):
         return _ReversibleItems(isolated(self))
 
 
-class _ReversibleValues(ValuesView[V]):
+class _ReversibleValues[V](ValuesView[V]):
     _mapping: dict[Any, V]
 
     def __reversed__(self) -> Iterator[V]:
         return (self._mapping[key] for key in reversed(self._mapping))
 
 
-class _ReversibleItems(ItemsView[K, V]):
+class _ReversibleItems[K, V](ItemsView[K, V]):
     _mapping: dict[K, V]
 
     def __reversed__(self) -> Iterator[tuple[K, V]]:
         return ((key, self._mapping[key]) for key in reversed(self._mapping))
 
 
-class CopyingList(SharedList[T]):
+class CopyingList[T](SharedList[T]):
     """A list whose elements may have mutable parts, so that each read returns a copy.
 
     Attributes:

@@ -28,10 +28,9 @@ def _make_encoder() -> Callable[..., Iterable[str]]:
     try:
         # The flags are sort_keys, skipkeys and allow_nan.
         options = json.encoder.encode_basestring, None, ":", ",", *(False, False, True)
-        make_in_c: Callable[..., Callable[..., Iterable[str]]]
         make_in_c = vars(json.encoder)["c_make_encoder"]
-        return make_in_c(None, _raise_has_bytes, *options)
-    except (KeyError, TypeError):
+        return cast("Callable[..., Iterable[str]]", make_in_c(None, _raise_has_bytes, *options))
+    except KeyError, TypeError:
         return json.JSONEncoder(
             ensure_ascii=False,
             check_circular=False,

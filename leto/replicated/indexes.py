@@ -11,13 +11,11 @@ Invariants:
 from collections.abc import Mapping
 from itertools import count
 from operator import itemgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from sortedcontainers import SortedDict, SortedList, SortedSet
 
 from leto.replicated.contents import SharedDict, isolated
-
-IndexT = TypeVar("IndexT", "_SequenceIndex", "_ExpiryIndex")
 
 
 def lowest_key(collection: dict[int, Any], start: int) -> int:
@@ -42,7 +40,9 @@ def next_expiry_ms(collection: dict[str, Any]) -> int | None:
     return _index_of(collection, _ExpiryIndex).next_expiry_ms
 
 
-def _index_of(collection: dict[Any, Any], index_class: type[IndexT]) -> IndexT:
+def _index_of[IndexT: (_SequenceIndex, _ExpiryIndex)](
+    collection: dict[Any, Any], index_class: type[IndexT]
+) -> IndexT:
     """Return a dict's index. That of a dict which does not report its changes is not kept."""
     if not isinstance(collection, SharedDict) or isinstance(collection, SortedDict):
         return index_class(collection)

@@ -144,7 +144,7 @@ def _to_line_error(error_class: Type, detail: Mapping[str, Any]) -> Mapping[str,
     try:
         if error_class.from_exception_data("", [detail]).errors()[0]["msg"] == detail["msg"]:
             return detail
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         pass  # it is not one of pydantic's own error types
     custom_error = sys.modules[error_class.__module__].PydanticCustomError
     return {**detail, "type": custom_error(detail["type"], detail["msg"], detail.get("ctx"))}

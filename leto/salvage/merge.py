@@ -97,7 +97,7 @@ def merge_logs(scans: Sequence[LogScan], intact_snapshots: Sequence[SnapshotMark
 
 
 def _merge_before_gap(
-    pool: "_EntryPool", candidate_last_ids: Sequence[EntryId], gap_id: EntryId
+    pool: _EntryPool, candidate_last_ids: Sequence[EntryId], gap_id: EntryId
 ) -> MergedLog:
     """Return the latest complete log that ends before a missing entry, marked with that gap.
 

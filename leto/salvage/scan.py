@@ -48,7 +48,7 @@ class LogScan:
     is_end_damaged: bool = False
     # The entries that the node's log is known to hold at this point of the scan.
     _current_ids: dict[Index, EntryId] = attrs.field(factory=dict[Index, EntryId])
-    _segments: list["_Segment"] = attrs.field(factory=list["_Segment"])
+    _segments: list[_Segment] = attrs.field(factory=list["_Segment"])
 
     def add_segment(self, segment_number: int, content: bytes) -> None:
         """Find the intact frames of a segment file. Add the segments in ascending order.
@@ -74,7 +74,7 @@ class LogScan:
         self._segments.clear()
 
     def _replay_segment(
-        self, segment: "_Segment", end_offset: int | None, previous_end: Position | None
+        self, segment: _Segment, end_offset: int | None, previous_end: Position | None
     ) -> Position | None:
         """Replay a segment's frames, and return the position after the last replayed frame.
 

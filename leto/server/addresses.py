@@ -91,9 +91,7 @@ def _parse_ip(host: str) -> IPv4Address | IPv6Address | None:
 def _is_loopback_host(host: str) -> bool:
     if (address := _parse_ip(host)) is None:
         return host.lower() == "localhost"
-    # Only some versions of Python look into an address such as ::ffff:127.0.0.1 by themselves.
-    mapped = address.ipv4_mapped if isinstance(address, IPv6Address) else None
-    return (mapped or address).is_loopback
+    return address.is_loopback
 
 
 def _is_ipv6(text: str) -> bool:

@@ -29,7 +29,7 @@ class RuntimeConfig:
     tracked_keys_max: int = 1_000_000  # tracking-table-max-keys; 0 means no limit
 
     @classmethod
-    def from_limits(cls, limits: Limits) -> "RuntimeConfig":
+    def from_limits(cls, limits: Limits) -> RuntimeConfig:
         """Create the initial runtime settings from the limits given at startup."""
         return cls(
             clients_max=min(limits.clients_max, limits.clients_possible),

@@ -5,12 +5,9 @@ The overlay stores only what the fork has changed, so a fork costs nothing for t
 
 from collections import OrderedDict
 from collections.abc import Iterator
-from typing import Generic, TypeVar
-
-Value = TypeVar("Value")
 
 
-class Overlay(Generic[Value]):
+class Overlay[Value]:
     """A mapping that starts as a copy of `base`, and has the needed methods of `OrderedDict`.
 
     Its order is that of the untouched items of `base`, followed by those that were set or moved.
@@ -50,7 +47,7 @@ class Overlay(Generic[Value]):
         self.move_to_end(key)
         del self._own[key]
 
-    def copy(self) -> "Overlay[Value]":
+    def copy(self) -> Overlay[Value]:
         """Return an independent overlay with the same base and the same changes."""
         copy: Overlay[Value] = Overlay(self._base)
         copy._base_count = self._base_count
@@ -73,6 +70,6 @@ class Overlay(Generic[Value]):
         self._own.move_to_end(key)
 
 
-def fork_of(items: OrderedDict[int, Value] | Overlay[Value]) -> Overlay[Value]:
+def fork_of[Value](items: OrderedDict[int, Value] | Overlay[Value]) -> Overlay[Value]:
     """Return a temporary copy of `items`, which shares all that it does not change."""
     return items.copy() if isinstance(items, Overlay) else Overlay(items)

@@ -123,7 +123,7 @@ class SessionsReader:
         """Restore one cached result; return its end, or `offset` if it is incomplete."""
         sequence_number, size = _RESULT.unpack_from(data, offset)
         self.wanted_bytes = _RESULT.size + size
-        end = offset + self.wanted_bytes
+        end: int = offset + self.wanted_bytes
         if end > len(data):
             return offset
         self._table.restore_result(

@@ -100,7 +100,7 @@ class LiveSession:
         """Return whether this user may use the session."""
         return self.owner is None or self.owner == user
 
-    def copy(self, generation: int) -> "LiveSession":
+    def copy(self, generation: int) -> LiveSession:
         """Return a copy in a new generation, which can be modified without affecting snapshots."""
         return attrs.evolve(self, generation=generation, results=self.results.copy())
 
@@ -298,7 +298,7 @@ class SessionTable:
 
     # --- snapshots -----------------------------------------------------------------------
 
-    def fork(self) -> "SessionTable":
+    def fork(self) -> SessionTable:
         """Return a temporary copy-on-write copy. Discard it before this table changes again."""
         fork = SessionTable(ttl_ms=self._ttl_ms, sessions_max=self._sessions_max)
         fork._stamp_ms, fork._registered_count = self._stamp_ms, self._registered_count

@@ -28,7 +28,7 @@ class LogImage:
     entries: list[Entry] = attrs.field(factory=list[Entry])
 
     @classmethod
-    def from_head(cls, head: SegmentHead) -> "LogImage":
+    def from_head(cls, head: SegmentHead) -> LogImage:
         """Create the state at a segment's start from `head`, the checkpoint in its first record.
 
         The entries of earlier segments are absent, so `absent_until` starts at `last_index`.

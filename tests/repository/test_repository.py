@@ -59,7 +59,7 @@ def committed_texts():
         listing = subprocess.run(
             ["git", "ls-files", "-z"], cwd=ROOT, check=True, capture_output=True, text=True
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("not a git checkout")
     this_file = Path(__file__).resolve()
     paths = [ROOT / name for name in listing.stdout.split("\0") if name]

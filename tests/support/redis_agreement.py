@@ -88,7 +88,7 @@ def connected(path, server, protocol=RESP3):
         assert server.poll() is None, "redis-server did not start"
         try:
             return Redis(path, protocol)
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             time.sleep(0.01)
 
 

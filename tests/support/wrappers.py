@@ -1,4 +1,4 @@
-"""Other spellings of a type, for tests that must also run on Python 3.11."""
+"""Other spellings of a type."""
 
 import typing
 
@@ -8,16 +8,14 @@ def new_type(annotation):
 
 
 def alias(annotation):
-    """Return what `type Wrapped = annotation` defines."""
-    return typing.TypeAliasType("Wrapped", annotation)
+    type Wrapped = annotation
+    return Wrapped
 
 
 def generic_alias(annotation):
-    """Return `Wrapped[annotation]`, after `type Wrapped[T] = T`."""
-    variable = typing.TypeVar("variable")
-    return typing.TypeAliasType("Wrapped", variable, type_params=(variable,))[annotation]
+    type Wrapped[T] = T
+    return Wrapped[annotation]
 
 
-HAS_ALIASES = hasattr(typing, "TypeAliasType")
-WRAPPERS = (alias, generic_alias, new_type) if HAS_ALIASES else (new_type,)
-wrap = WRAPPERS[0]
+WRAPPERS = (alias, generic_alias, new_type)
+wrap = alias

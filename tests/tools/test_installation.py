@@ -47,9 +47,9 @@ def test_the_demo_needs_no_cryptography():
 @pytest.mark.parametrize(
     "programs, chosen",
     [
-        ({"python3": WORKS, "python3.11": FAILS}, "python3"),
-        ({"python3": WORKS, "python3.11": WORKS}, "python3"),
-        ({"python3": TOO_OLD, "python3.11": FAILS, "python3.13": WORKS}, "python3.13"),
+        ({"python3": WORKS, "python3.15": FAILS}, "python3"),
+        ({"python3": WORKS, "python3.15": WORKS}, "python3"),
+        ({"python3": TOO_OLD, "python3.15": WORKS}, "python3.15"),
     ],
 )
 def test_make_prefers_the_active_python(programs, chosen, tmp_path):
@@ -58,7 +58,7 @@ def test_make_prefers_the_active_python(programs, chosen, tmp_path):
 
 @pytest.mark.extended
 def test_make_says_which_python_it_needs(tmp_path):
-    assert "needs Python 3.11 or newer" in make_demo_with(tmp_path, {"python3": TOO_OLD}).stderr
+    assert "needs Python 3.15 or newer" in make_demo_with(tmp_path, {"python3": TOO_OLD}).stderr
 
 
 @pytest.mark.extended

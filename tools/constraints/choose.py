@@ -16,9 +16,10 @@ import tempfile
 import venv
 from pathlib import Path
 
-PIP_TOOLS = "pip-tools==7.6.2"
+PIP_TOOLS = "pip-tools==7.7.0"
 HERE = Path(__file__).resolve().parent
 WITH_EXTRAS = re.compile(r"^([\w.-]+)\[[^\]]*\]==", re.MULTILINE)
+TEMPORARY_PATH = re.compile(r"^ +# +(via )?-c .*\n", re.MULTILINE)  # differs in each run
 STAGES: dict[str, tuple[str, ...]] = {
     "demo": ("uvloop",),  # without cryptography, which has no wheel for Intel Macs
     "run": ("uvloop", "certs", "database"),  # the container image runs every command
@@ -70,6 +71,7 @@ def _compile(python: Path, stage: str, extras: tuple[str, ...], previous: Path |
         *constraint_flags,
         *("--output-file", str(output.relative_to(HERE.parents[1])), "pyproject.toml"),
     )
+    output.write_text(TEMPORARY_PATH.sub("", output.read_text()))
     return output
 
 

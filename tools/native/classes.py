@@ -150,7 +150,7 @@ def _expand_class(
             for field in fields
         ]
     own_methods = _method_names(node)
-    if any(not ast.unparse(base).startswith("Generic[") for base in node.bases):
+    if node.bases:
         raise NotTranslated(f"{node.name} has a base, whose fields are unknown")
     if any(re.search(r"\.(default|validator)$", decorator) for decorator in _decorators(node)):
         raise NotTranslated(f"a method of {node.name} is the default or validator of a field")

@@ -6,7 +6,7 @@ Its tasks run on the node's event loop, and leave all file operations to short-l
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from leto.server.admin.status import ServerStatus
 from leto.server.world import LogLevel
@@ -17,8 +17,6 @@ from leto_adapters.archive.entries import EntryArchiver
 from leto_adapters.archive.settings import ArchiveSettings
 
 STOP_TIMEOUT_S: Final = 2.0
-
-ResultT = TypeVar("ResultT")
 
 
 class Archiver:
@@ -35,7 +33,7 @@ class Archiver:
         self._backups = BackupArchiver(disk, self._entries)
         self.on_applied = self._entries.on_applied
 
-    async def archive_while(self, serving: Awaitable[ResultT]) -> ResultT:
+    async def archive_while[ResultT](self, serving: Awaitable[ResultT]) -> ResultT:
         """Archive while `serving` runs, then try briefly to write the rest; return its result."""
         self._log_settings()
         entries_task = asyncio.create_task(self._entries.run())

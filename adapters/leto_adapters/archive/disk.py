@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from leto.server.admin.status import ServerStatus
 from leto.server.world import LogLevel
@@ -25,8 +25,6 @@ from leto_adapters.archive.settings import ArchiveSettings
 STALL_S: Final = 30.0  # after this long without progress, the disk counts as failing
 RETRY_INTERVAL_S = 1.0
 _SHARED_DISK_RESERVE_BYTES: Final = 256 << 20  # for the node's log, which grows until a snapshot
-
-ResultT = TypeVar("ResultT")
 
 
 class ArchiveDisk:
@@ -58,7 +56,9 @@ class ArchiveDisk:
         """Make `current_folder` return `new` where it has returned `old`."""
         self._folders = {ids: new if each is old else each for ids, each in self._folders.items()}
 
-    async def run_watched(self, task_name: str, function: Callable[[], ResultT]) -> ResultT:
+    async def run_watched[ResultT](
+        self, task_name: str, function: Callable[[], ResultT]
+    ) -> ResultT:
         """Call `function` in a thread. After `STALL_S`, report an error and keep waiting."""
         future = run_in_thread(function)
         try:
@@ -144,12 +144,12 @@ class ArchiveDisk:
         return self.settings.directory.stat().st_dev == self.data_directory.stat().st_dev
 
 
-def run_in_thread(function: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
+def run_in_thread[ResultT](function: Callable[[], ResultT]) -> asyncio.Future[ResultT]:
     """Like `start_thread`, but return a future that a task can await."""
     return asyncio.wrap_future(start_thread(function))
 
 
-def start_thread(function: Callable[[], ResultT]) -> Future[ResultT]:
+def start_thread[ResultT](function: Callable[[], ResultT]) -> Future[ResultT]:
     """Call `function` in a daemon thread, so that a hanging disk cannot delay an exit."""
     outcome: Future[ResultT] = Future()
     outcome.set_running_or_notify_cancel()

@@ -112,7 +112,7 @@ class EntryArchiver:
         return 0 if log_end is None else log_end.run_first_index - 1
 
     @asynccontextmanager
-    async def replaced_by_backup(self) -> AsyncGenerator[None, None]:
+    async def replaced_by_backup(self) -> AsyncGenerator[None]:
         """Leave the free space to a backup in the block, and then drop the entries before it.
 
         Use this when the log files were deleted, so that no replay could reach those entries.

@@ -101,7 +101,7 @@ class Folder:
     path: Path
 
     @classmethod
-    def for_node(cls, archive: Path, node_name: str, cluster_id: int, node_id: int) -> "Folder":
+    def for_node(cls, archive: Path, node_name: str, cluster_id: int, node_id: int) -> Folder:
         """Return the folder in the directory `archive` that this node writes."""
         return cls(archive / f"{quote(node_name, safe='')}-{cluster_id:016x}-{node_id:016x}")
 
@@ -116,12 +116,12 @@ class Folder:
         return int(self.path.name.rsplit("-", 2)[1], 16)
 
     @property
-    def successor(self) -> "Folder":
+    def successor(self) -> Folder:
         """The folder in which the node continues if its log does not continue this one."""
         prefix, _, hex_id = self.path.name.rpartition("-")
         return Folder(self.path.with_name(f"{prefix}-{(int(hex_id, 16) + 1) % _ID_COUNT:016x}"))
 
-    def follows(self, other: "Folder") -> bool:
+    def follows(self, other: Folder) -> bool:
         """Return whether this folder is a direct or indirect `successor` of `other`."""
         prefix, _, hex_id = self.path.name.rpartition("-")
         other_prefix, _, other_hex_id = other.path.name.rpartition("-")

@@ -6,17 +6,15 @@ coroutines into blocking calls.
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from leto_adapters.client.cluster import DEFAULT_TIMEOUT_S, Cluster, connect
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread
 
-T = TypeVar("T")
-
 if TYPE_CHECKING:
     from leto_adapters.client.primitives import Job, Queue
 
-    class BlockingQueue(BlockingProxy[Queue[T]]):
+    class BlockingQueue[T](BlockingProxy[Queue[T]]):
         """The type of the proxy for a `Queue`."""
 
         def job(
@@ -40,7 +38,7 @@ class BlockingCluster(BlockingProxy[Cluster]):
         ) -> BlockingContext[int]:
             """Return a context manager that leads an election; see `Cluster.lead`."""
 
-        def queue(self, name: str, kind: type[T]) -> BlockingQueue[T]:
+        def queue[T](self, name: str, kind: type[T]) -> "BlockingQueue[T]":
             """Return the job queue that is stored in the key `name`; see `Cluster.queue`."""
 
 

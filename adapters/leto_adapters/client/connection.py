@@ -1,4 +1,4 @@
-"""Connections of redis-py that survive slow DNS and forks, and report resets on every Python."""
+"""Connections of redis-py that survive slow DNS and forks, and share a TLS context."""
 
 import ssl
 from collections.abc import Mapping
@@ -12,29 +12,8 @@ from leto_adapters.forks import descriptor_of, keep_from_children
 from leto_adapters.network.resolver import CannotResolve, Resolver
 
 
-class _CheckedConnection(redis.asyncio.Connection):
-    """A connection that does not write to a closed transport."""
-
-    async def send_packed_command(self, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 - passed on
-        if self._writer is not None and self._writer.is_closing():
-            await self.disconnect(nowait=True)
-            raise redis.ConnectionError("Connection closed by server.")
-        await super().send_packed_command(*arguments, **options)
-
-
-def detect_resets(client: redis.asyncio.Redis) -> None:
-    """Make a new client raise `ConnectionError` if a connection was reset while it was idle.
-
-    On Python 3.12, asyncio's `writelines` raises a `TypeError` then, which is not retried. TLS
-    connections have another transport, and need no check.
-    """
-    pool = client.connection_pool
-    if pool.connection_class is redis.asyncio.Connection:
-        pool.connection_class = _CheckedConnection
-
-
 class _LenientTlsContext(redis.asyncio.connection.RedisSSLContext):
-    """A TLS context that accepts a CA made by plain `openssl`, also from Python 3.13 on.
+    """A TLS context that accepts a CA made by plain `openssl`, as the nodes do.
 
     redis-py 8.2 shares each context among all clients whose settings and class are equal. So this
     is a class of its own, which leaves the program's other clients as strict as they are.

@@ -82,6 +82,6 @@ def _find_route(address: Address) -> tuple[str, bool]:
         with socket.socket(family, kind) as route:
             route.connect(target)
             source = Address(route.getsockname()[0], 0)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return "", False
     return source.host, source.is_loopback or source.host == target[0]

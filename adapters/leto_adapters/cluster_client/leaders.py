@@ -82,7 +82,7 @@ class LeaderFinder:
             return explanation
         return f"the leader cannot be asked: {self._leader_error}"
 
-    def find_all(self) -> Sequence["Leader"]:
+    def find_all(self) -> Sequence[Leader]:
         """Return the leader of each shard that currently has one, and remember new addresses.
 
         One node's INFO lists the other shards. In the loop, None stands for that node's own shard,
@@ -111,7 +111,7 @@ class LeaderFinder:
         shard_ids = [info.cluster_id, *[shard.shard_id for shard in other_shards]]
         return [leader for leader in leaders if leader.info.cluster_id in shard_ids]
 
-    def find_for_member(self, name: str) -> "Leader":
+    def find_for_member(self, name: str) -> Leader:
         """Return the leader of the shard that has the member `name`.
 
         During a split, the member is in both shards; return the leader of the new one, which has
@@ -164,7 +164,7 @@ class LeaderFinder:
             raise rejection or RetryLater(self.obstacle or "waiting for a node that answers")
         return infos[0]
 
-    def _resolve_leader(self, info: NodeInfo) -> "Leader":
+    def _resolve_leader(self, info: NodeInfo) -> Leader:
         """Return the leader that a node's INFO names, once that node confirms that it leads."""
         address = parse_address(info.leader_address)
         if address is not None and not info.is_leader:

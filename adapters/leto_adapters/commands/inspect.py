@@ -227,7 +227,7 @@ def _decode_commit(request: Request) -> CommitPart | None:
     """Return the pages in a request of the replicated database, or None for any other request."""
     try:
         return CommitPart.decode(request[-1]) if request[0] == CALL else None
-    except (ValueError, zlib.error, struct.error):
+    except ValueError, zlib.error, struct.error:
         return None
 
 

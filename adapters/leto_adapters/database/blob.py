@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 def _forwarded(method: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(method)
-    def call(self: "Blob", /, *arguments: object) -> object:
+    def call(self: Blob, /, *arguments: object) -> object:
         with self._connection._leto_lock:
             return self._connection._call(Intent.READ, method, self._blob, *arguments)
 

@@ -24,7 +24,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 from functools import cache, partial, wraps
-from typing import Any, Final, Self, TypeVar, cast
+from typing import Any, Final, Self, cast
 
 from leto_adapters.database.aborts import Abort, Savepoints
 from leto_adapters.database.blob import Blob
@@ -42,8 +42,6 @@ from leto_adapters.database.statements import (
     parse_control,
 )
 from leto_adapters.database.vfs import calls, is_in_callback
-
-ResultT = TypeVar("ResultT")
 
 _NO_ROW: Final = object()
 # Each row needs these, and a global is faster than an attribute of an enum.
@@ -134,7 +132,9 @@ class Connection(sqlite3.Connection):
         with self._leto_lock:
             self._leto_shares_barrier, self._leto_file.has_passed_barrier = is_shared, False
 
-    def _call(self, intent: Intent, method: Callable[..., ResultT], *arguments: object) -> ResultT:
+    def _call[ResultT](
+        self, intent: Intent, method: Callable[..., ResultT], *arguments: object
+    ) -> ResultT:
         """Call into SQLite, and raise the error that the file has met, even if SQLite does not.
 
         The caller must hold the connection's lock.
@@ -334,7 +334,7 @@ class Connection(sqlite3.Connection):
                 self._finish_cursors()
                 self._call(_READ, super().__setattr__, name, value)
 
-    def _commit_by(self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
+    def _commit_by[ResultT](self, method: Callable[..., ResultT], *arguments: object) -> ResultT:
         with self._leto_lock:
             self._finish_cursors()  # this too may abort the transaction
             self._leave_abort(Control.COMMIT)

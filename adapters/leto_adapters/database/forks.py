@@ -72,7 +72,7 @@ def _running_thread_ids() -> set[int | None]:
 def _wait_for_exit(thread_ids: set[int | None]) -> None:
     """Wait until Linux has removed these threads, which is a little after `Thread.join` returns.
 
-    Python 3.12 and later warn about a fork if the operating system still counts another thread.
+    Python warns about a fork if the operating system still counts another thread.
     """
     deadline = time.monotonic() + _THREAD_EXIT_TIMEOUT_S
     for thread_id in thread_ids:

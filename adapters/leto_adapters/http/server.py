@@ -93,7 +93,7 @@ class HttpPort:
         self._history.sample(time.time_ns() // 1_000_000)
         self._sample_timer = self._loop.call_later(SAMPLE_INTERVAL_S, self._sample)
 
-    def _respond_from_thread(self, path: str) -> "_Response":
+    def _respond_from_thread(self, path: str) -> _Response:
         """Build the response for `path` in the node's event loop, blocking this HTTP thread.
 
         Raises:
@@ -103,7 +103,7 @@ class HttpPort:
             RESPONSE_TIMEOUT_S
         )
 
-    async def _build_response(self, path: str) -> "_Response":
+    async def _build_response(self, path: str) -> _Response:
         """Return the response for an endpoint. It is async only to run in the node's loop."""
         node = self._node
         match path:

@@ -6,11 +6,9 @@ import logging
 import os
 import threading
 import time
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from leto_adapters.leases.claims import Claim
-
-ResultT = TypeVar("ResultT")
 
 LOGGER: Final = logging.getLogger("leto")  # importing `logs` would load the server
 
@@ -37,15 +35,15 @@ def remaining_ttl_s(claim: Claim[Any], requested_at_s: float) -> float:
     return requested_at_s + claim.ttl_ms / 1000 * (1 - _CLOCK_DRIFT_MAX) - now_s()
 
 
-_leases_by_task: dict[asyncio.Task[Any], list["Lease[Any]"]] = {}
+_leases_by_task: dict[asyncio.Task[Any], list[Lease[Any]]] = {}
 
 
-def leases_of(task: asyncio.Task[Any]) -> tuple["Lease[Any]", ...]:
+def leases_of(task: asyncio.Task[Any]) -> tuple[Lease[Any], ...]:
     """Return the leases in whose blocks a task is."""
     return tuple(_leases_by_task.get(task, ()))
 
 
-class Lease(Generic[ResultT]):
+class Lease[ResultT]:
     """The lease of a running block. It is renewed until `end`, and its loss cancels the task.
 
     Any thread may use `remaining_s`, `is_valid` and `check`. They read the clock themselves,

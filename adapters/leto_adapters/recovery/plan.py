@@ -225,7 +225,7 @@ class Plan:
         """True if some shard needs more than the start and the connection of its nodes."""
         return bool(self.needs) or any(isinstance(step, Force | Rebuild) for step in self.steps)
 
-    def __add__(self, other: "Plan") -> "Plan":
+    def __add__(self, other: Plan) -> Plan:
         """Combine two plans, and order their steps by phase."""
         steps = dict.fromkeys([*self.steps, *other.steps])
         return Plan(

@@ -5,7 +5,7 @@ from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from leto.archive.replay import Cutoff
 from leto_adapters.archive.disk import start_thread
@@ -17,7 +17,6 @@ from leto_adapters.restoring.sources import Source, read_sources
 
 RESPONSE_TIMEOUT_S = 10.0
 
-ResultT = TypeVar("ResultT")
 _Listing: TypeAlias = list[tuple[str, int, int]]
 
 
@@ -111,7 +110,7 @@ def _list_files(path: Path) -> _Listing:
     return listing
 
 
-def _wait_for(work: Callable[[], ResultT], path: Path) -> ResultT:
+def _wait_for[ResultT](work: Callable[[], ResultT], path: Path) -> ResultT:
     """Return the result of a quick operation on `path`, or raise `NoResponse`."""
     result = start_thread(work)
     if not wait([result], RESPONSE_TIMEOUT_S).done:

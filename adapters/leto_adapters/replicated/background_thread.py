@@ -9,10 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, ParamSpec, TypeVar
-
-Arguments = ParamSpec("Arguments")
-ResultT = TypeVar("ResultT")
+from typing import Any
 
 
 class BackgroundThread:
@@ -23,7 +20,7 @@ class BackgroundThread:
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
 
-    def submit(
+    def submit[**Arguments, ResultT](
         self,
         work: Callable[Arguments, ResultT],
         /,

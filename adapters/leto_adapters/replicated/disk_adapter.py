@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn, TypeVar
+from typing import Final, NoReturn
 from zlib import crc32
 
 from leto.control_commands import DATABASE, LEVEL
@@ -50,8 +50,6 @@ from leto_adapters.replicated.hooks import MachineHooks
 from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
 from leto_adapters.runtime.directory import DirectoryUnusable
 from leto_adapters.runtime.disk import close_deleted_file, sync_descriptor
-
-ResultT = TypeVar("ResultT")
 
 _READ_BYTES: Final = 1 << 20
 
@@ -426,7 +424,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
 
         self._run_in_thread(verify_and_install, adopt_notes)
 
-    def _run_in_thread(
+    def _run_in_thread[ResultT](
         self, work: Callable[[], ResultT], on_done: Callable[[ResultT], None]
     ) -> None:
         """Run `work` in the machine's thread, and pass its result to `on_done` in the event loop.
@@ -436,7 +434,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """
         self._call_when_done(self._thread.submit(work), lambda finished: on_done(finished.result()))
 
-    def _call_when_done(
+    def _call_when_done[ResultT](
         self, work: Future[ResultT], on_done: Callable[[Future[ResultT]], None]
     ) -> None:
         """Pass a future to `on_done` in the node's next turn after it has finished."""

@@ -1,14 +1,12 @@
 """The handle of a node that replicates a program's own `DiskMachine`, whose commands are bytes."""
 
 from collections.abc import Mapping
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from leto.replicated import Call
 from leto_adapters.replicated.caller import Caller
 from leto_adapters.replicated.change_feed import ChangeFeed
 from leto_adapters.replicated.node import ReplicatedNode
-
-MachineT = TypeVar("MachineT")
 
 
 class BytesCodec:
@@ -36,7 +34,7 @@ class BytesCodec:
         return False
 
 
-class DiskNode(ReplicatedNode[MachineT]):
+class DiskNode[MachineT](ReplicatedNode[MachineT]):
     """The handle that `replicate` yields for a `DiskMachine`. Its commands take effect once."""
 
     caller: Caller

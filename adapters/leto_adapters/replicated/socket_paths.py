@@ -46,8 +46,8 @@ def listen_in(directory: Path, name: str) -> socket.socket:
 
     Only this user can connect to it, whatever the umask is.
 
-    Pass it to `asyncio.start_server`. From Python 3.13 on, `start_unix_server` would delete the
-    socket's path at the end, when a short path is no longer valid, or leads to another directory.
+    Pass it to `asyncio.start_server`. `start_unix_server` would delete the socket's path at the
+    end, when a short path is no longer valid, or leads to another directory.
     """
     (directory / name).unlink(missing_ok=True)
     with ExitStack() as on_failure, socket_path(directory, name) as path:

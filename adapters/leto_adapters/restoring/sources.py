@@ -72,7 +72,7 @@ class Source(LogCopy):
     damage: tuple[str, ...] = ()
     cutoff_index: Index | None = None
 
-    def with_bases(self, bases: Iterable[Base]) -> "Source":
+    def with_bases(self, bases: Iterable[Base]) -> Source:
         """Return a copy with these bases, the newest first, and the slots and size they show."""
         ordered = sorted(bases, key=lambda base: (base.index, base.unix_ms), reverse=True)
         newest = next((base for base in ordered if base.description), None)

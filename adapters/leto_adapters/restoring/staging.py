@@ -98,7 +98,7 @@ def _reuse_or_clear(path: Path) -> Base | None:
     """Return the backup at `path` if it is intact, and otherwise delete all backups beside it."""
     try:
         return backup_base(read_backup(path)[0])
-    except (FileNotFoundError, Failed):
+    except FileNotFoundError, Failed:
         for outdated in path.parent.glob("*.backup*"):
             outdated.unlink()
         return None

@@ -18,12 +18,10 @@ import threading
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from leto_adapters.leases.context import can_be_replaced
 from leto_adapters.leases.lease import Lease, leases_of, now_s
-
-ResultT = TypeVar("ResultT")
 
 # A thread-local variable would not do: a pool's thread may enter a block for one request, and then
 # serve other requests before some thread leaves that block.
@@ -42,7 +40,7 @@ def _forget_left_blocks() -> None:
         _OPEN_BLOCKS.set(tuple(block for block in blocks if not block.has_left))
 
 
-class Block(Generic[ResultT]):
+class Block[ResultT]:
     """One entry of a thread into an async context.
 
     The thread calls `wait_until_entered` and `leave`. `run`, `request_end` and `abandon` belong to

@@ -2,16 +2,13 @@
 
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Generic, TypeVar
 
 from leto_adapters.leases.context import block_to_leave, parse_timeout
 from leto_adapters.threads.blocks import Block, check_own_leases
 from leto_adapters.threads.loop import LoopThread
 
-ResultT = TypeVar("ResultT")
 
-
-class BlockingContext(AbstractContextManager[ResultT], Generic[ResultT]):
+class BlockingContext[ResultT](AbstractContextManager[ResultT]):
     """A thread's lock, leadership or job. A blocking `lock`, `lead` or `job` returns one.
 
     A thread cannot be cancelled. If its lease is lost, the blocking calls that it then begins in

@@ -16,19 +16,17 @@ from collections import deque
 from collections.abc import Coroutine
 from contextlib import AbstractAsyncContextManager, ExitStack
 from contextvars import copy_context
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from leto.server.program import Refused
 from leto_adapters.threads.blocks import Block, check_own_leases
-
-ResultT = TypeVar("ResultT")
 
 _LEAVE_TIMEOUT_S: Final = 2.0  # how long `close` waits for threads to leave their blocks
 _CANCEL_TIMEOUT_S: Final = 1.0  # and how long for tasks that it has cancelled
 _WAKE_TIMEOUT_S: Final = 0.25  # how long a call counts on another thread to wake the loop
 
 
-class _Call(Generic[ResultT]):
+class _Call[ResultT]:
     """A coroutine that a thread waits for.
 
     Attributes:
@@ -68,7 +66,7 @@ class LoopThread:
         self._thread = threading.Thread(target=self._run_loop, name="leto", daemon=True)
         self._thread.start()
 
-    def open(self, resource: AbstractAsyncContextManager[ResultT]) -> ResultT:
+    def open[ResultT](self, resource: AbstractAsyncContextManager[ResultT]) -> ResultT:
         """Enter the context of the node or connection until `close`, which a failure calls too."""
         self._resource = block = self.new_block(resource)
         try:
@@ -83,7 +81,7 @@ class LoopThread:
         if not self._is_open:
             raise copy.copy(self._closed_error)  # raising an exception changes its traceback
 
-    def run(self, coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
+    def run[ResultT](self, coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
         """Run a coroutine on the loop, and block until it returns.
 
         Raises:
@@ -108,7 +106,7 @@ class LoopThread:
         self.check_open()
         raise concurrent.futures.CancelledError
 
-    def new_block(self, context: AbstractAsyncContextManager[ResultT]) -> Block[ResultT]:
+    def new_block[ResultT](self, context: AbstractAsyncContextManager[ResultT]) -> Block[ResultT]:
         """Return a block of the calling thread, which `start` then enters."""
         return Block(context, self._loop)
 
@@ -146,11 +144,7 @@ class LoopThread:
 
     @property
     def _has_thread(self) -> bool:
-        """False after the loop's end, in the child of a fork, and while Python shuts down.
-
-        `Thread.is_alive` would not do: before Python 3.13, an interrupt within it marks a live
-        thread as stopped.
-        """
+        """False after the loop's end, in the child of a fork, and while Python shuts down."""
         return self._process_id == os.getpid() and not sys.is_finalizing()
 
     def _check_process(self) -> None:

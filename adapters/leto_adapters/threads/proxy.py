@@ -3,19 +3,17 @@
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from leto_adapters.threads.context import BlockingContext
 from leto_adapters.threads.loop import LoopThread
-
-ResultT = TypeVar("ResultT")
 
 
 class Asynchronous:
     """A marker base class for objects that `BlockingProxy` wraps in another proxy."""
 
 
-class BlockingProxy(Generic[ResultT]):
+class BlockingProxy[ResultT]:
     """A proxy that lets other threads use an object that lives on a `LoopThread`.
 
     Attribute access and calls are forwarded to the target. A call that returns an awaitable blocks
@@ -67,7 +65,8 @@ class BlockingProxy(Generic[ResultT]):
         """Iterate over a copy of a collection, or block for each item of an async iterator."""
         if isinstance(self._target, AsyncIterator):
             return self
-        return iter(list(self._target))  # type: ignore[call-overload]  # a copy, as it may change
+        items: list[Any] = list(self._target)  # type: ignore[call-overload]  # it may change
+        return iter(items)
 
     def __next__(self) -> Any:  # noqa: ANN401 - any item
         """Block until the target, an async iterator that never ends, has its next item."""
@@ -81,7 +80,7 @@ class BlockingProxy(Generic[ResultT]):
         return self._target[key]  # type: ignore[index]  # may raise TypeError
 
 
-def _as_coroutine(awaitable: Awaitable[ResultT]) -> Coroutine[Any, Any, ResultT]:
+def _as_coroutine[ResultT](awaitable: Awaitable[ResultT]) -> Coroutine[Any, Any, ResultT]:
     """Return a coroutine for any awaitable, which a task requires."""
 
     async def wait() -> ResultT:

@@ -35,7 +35,7 @@ class Argument:
     token: str = ""  # the keyword that precedes the value
     is_optional: bool = False
     is_multiple: bool = False
-    parts: tuple["Argument", ...] = ()
+    parts: tuple[Argument, ...] = ()
 
     @property
     def min_arg_count(self) -> int:

@@ -44,7 +44,7 @@ class MemoryAllowance:
     copied_bytes: int = _COPIED_BYTES_MAX
 
     @classmethod
-    def within(cls, free_bytes: int) -> "MemoryAllowance":
+    def within(cls, free_bytes: int) -> MemoryAllowance:
         """Return the limits for a node with `free_bytes` of memory left, clamped to fixed bounds.
 
         Lua gets half. Copied strings get a quarter, because each is held twice: once more when

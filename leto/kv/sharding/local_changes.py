@@ -122,7 +122,7 @@ class Deviations:
         ]
 
     @classmethod
-    def from_json(cls, fields: list[Any]) -> "Deviations":
+    def from_json(cls, fields: list[Any]) -> Deviations:
         """Convert the result of `to_json` back.
 
         Raises:

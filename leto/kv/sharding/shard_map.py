@@ -62,7 +62,7 @@ class Shard:
     nodes: tuple[ShardNode, ...] = ()  # empty if the shard must be restored from its backup
     initial_nodes: tuple[ShardNode, ...] = ()  # the nodes that the split assigned to the shard
 
-    def is_newer_than(self, other: "Shard") -> bool:
+    def is_newer_than(self, other: Shard) -> bool:
         """Return whether this row supersedes another row with the same first slot."""
         return self != other and _precedence(self) > _precedence(other)
 
@@ -159,7 +159,7 @@ def decode_shards(encoded: bytes) -> tuple[Shard, ...] | None:
     try:
         encoded_rows = json.loads(encoded)
         rows = tuple([_decode_shard(row_fields) for row_fields in encoded_rows])
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return None
     slot_zero_ids = [row.shard_id for row in rows if row.first_slot == 0]
     return rows if slot_zero_ids and NO_SHARD not in slot_zero_ids else None  # invariant 1

@@ -83,7 +83,7 @@ class SharedState:
         """Return the users, the libraries or the settings, sorted by name."""
         return {item[1]: value for item, value in sorted(self.contents.items()) if item[0] == kind}
 
-    def has_same_contents(self, other: "SharedState") -> bool:
+    def has_same_contents(self, other: SharedState) -> bool:
         """Return whether two copies have the same users, libraries and settings."""
         return self.contents == other.contents
 
@@ -111,7 +111,7 @@ def decode_shared_state(encoded: bytes) -> SharedState | None:
             {int(shard_id): int(count) for shard_id, count in merged_counts},
             Deviations.from_json(deviations),
         )
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         return None
 
 

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, islice, repeat
 from operator import methodcaller
-from typing import Final, Generic, TypeVar
+from typing import Final
 from zlib import crc32
 
 from leto.kv.storage.prng import Prng
@@ -35,12 +35,11 @@ _CAPACITY_FACTOR: Final = 4  # in practice, no bucket exceeds this multiple of `
 _DRAWS_MAX: Final = 100  # each draw succeeds with a probability of about 1/4
 _RANDOM_PICK_COST: Final = 4  # one random pick costs as much as iterating over this many keys
 
-Value = TypeVar("Value")
 
 _items_of: Final = methodcaller("items")
 
 
-class BucketedDict(Generic[Value]):
+class BucketedDict[Value]:
     """A copy-on-write mapping from bytes to values, in hash buckets. Values must not be None."""
 
     __slots__ = ("_buckets", "_count", "_is_unshared", "_shift", "_split_count")
@@ -137,7 +136,7 @@ class BucketedDict(Generic[Value]):
                 return cursor % CURSOR_END, elements
         return 0, elements
 
-    def copy(self) -> "BucketedDict[Value]":
+    def copy(self) -> BucketedDict[Value]:
         """Return a copy-on-write copy with the same iteration order."""
         copy: BucketedDict[Value] = BucketedDict()
         copy._buckets = self._buckets.copy()

@@ -138,7 +138,7 @@ class ChunkedList:
             self._insert_chunk(len(chunks), list(elements[start : start + CHUNK_LENGTH]))
         self._count += len(elements)
 
-    def copy(self) -> "ChunkedList":
+    def copy(self) -> ChunkedList:
         """Return a copy-on-write copy."""
         copy = ChunkedList()
         copy._chunks, copy._count = self._chunks.copy(), self._count

@@ -119,7 +119,7 @@ class IndexedScores:
             self._by_member.pop(entry[1])
         return entries
 
-    def copy(self) -> "IndexedScores":
+    def copy(self) -> IndexedScores:
         """Return a copy-on-write copy."""
         copy = IndexedScores()
         copy._by_member, copy._by_rank = self._by_member.copy(), self._by_rank.copy()

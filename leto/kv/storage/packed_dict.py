@@ -97,7 +97,7 @@ class PackedDict:
         """Return the final cursor 0 and all items, or no items if `cursor` is past the end."""
         return 0, list(self.items()) if cursor < CURSOR_END else []
 
-    def copy(self) -> "PackedDict":
+    def copy(self) -> PackedDict:
         """Return an independent copy, which shares the immutable string."""
         return PackedDict(self._packed, self._count)
 

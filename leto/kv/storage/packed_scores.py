@@ -143,7 +143,7 @@ class PackedScores:
         self._remove_ranks(start, stop)
         return entries
 
-    def copy(self) -> "PackedScores":
+    def copy(self) -> PackedScores:
         """Return an independent copy, which shares the immutable strings."""
         return PackedScores(self._members, self._scores, self._positions)
 

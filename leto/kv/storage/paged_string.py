@@ -47,7 +47,7 @@ class PagedString:
             yield page if size_bytes == PAGE_BYTES else page[offset : offset + size_bytes]
             start += size_bytes
 
-    def with_overwrite(self, offset: int, data: bytes) -> "PagedString":
+    def with_overwrite(self, offset: int, data: bytes) -> PagedString:
         """Return a copy with `data` written at `offset`, padded with zeros if needed."""
         end = offset + len(data)
         groups = list(self._groups)

@@ -46,7 +46,7 @@ class Match:
     added: dict[str, tuple[Schema, Member]]
     returned: list[str]
 
-    def has_same_effect(self, other: "Match") -> bool:
+    def has_same_effect(self, other: Match) -> bool:
         """Return whether two matches of the same writer and reader give the same data."""
         return self.targets == other.targets and all(
             member.value == other.added[name][1].value for name, (_, member) in self.added.items()

@@ -129,7 +129,7 @@ def _restore_fields(model: Any, plain: Any, *, is_rejected: bool) -> None:
         try:
             bare = _bare_field(cls, name)
             vars(model)[name] = value = bare.decode_exactly(plain[key])
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             continue
         if _dump(model).get(key, logged[key]) not in (logged[key], bare.encode(value)):
             # The field has a serializer, and only its validator can reverse that.

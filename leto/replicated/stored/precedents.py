@@ -33,7 +33,7 @@ class Precedents:
             move a whole collection, without using a value in that sense.
     """
 
-    def __init__(self, used: Callable[[], Iterable[object]], stored: "RecordIndex") -> None:
+    def __init__(self, used: Callable[[], Iterable[object]], stored: RecordIndex) -> None:
         self._used_values = used
         self._used, self._stored = RecordIndex(used), stored
         self._reasons: set[Reason] = set()

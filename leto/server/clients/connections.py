@@ -65,18 +65,18 @@ class ConnectionOwner(ReplySource, Protocol):
     memory: ClientMemory
     budget: RequestBudget
     held_requests: HeldRequests
-    flush_queue: list["ClientConnection"]  # connections to flush before the turn ends
+    flush_queue: list[ClientConnection]  # connections to flush before the turn ends
 
-    def serve(self, connection: "ClientConnection", requests: list[Request]) -> None:
+    def serve(self, connection: ClientConnection, requests: list[Request]) -> None:
         """Serve a connection's parsed requests, in order."""
         ...
 
-    def track_reads(self, connection: "ClientConnection", requests: Sequence[Request]) -> None:
+    def track_reads(self, connection: ClientConnection, requests: Sequence[Request]) -> None:
         """Record the keys that these requests have read, for CLIENT TRACKING."""
         ...
 
     def try_proxy(
-        self, connection: "ClientConnection", pending: PendingReply, replies: Sequence[Reply]
+        self, connection: ClientConnection, pending: PendingReply, replies: Sequence[Reply]
     ) -> bool:
         """Proxy the requests that were rejected as belonging to another shard.
 
@@ -84,15 +84,15 @@ class ConnectionOwner(ReplySource, Protocol):
         """
         ...
 
-    def limit_late_writes(self, connection: "ClientConnection", input_since: Micros) -> None:
+    def limit_late_writes(self, connection: ClientConnection, input_since: Micros) -> None:
         """Give a deadline to the writes that were just served, but may have waited to be read."""
         ...
 
-    def set_buffered_bytes(self, connection: "ClientConnection", size_bytes: int) -> None:
+    def set_buffered_bytes(self, connection: ClientConnection, size_bytes: int) -> None:
         """Report how many bytes of requests and replies are buffered for the client."""
         ...
 
-    def must_evict(self, connection: "ClientConnection") -> bool:
+    def must_evict(self, connection: ClientConnection) -> bool:
         """Return whether the client must be disconnected to free its unread output."""
         ...
 
@@ -100,15 +100,15 @@ class ConnectionOwner(ReplySource, Protocol):
         """Claim this turn's permit to parse a large request; return whether it was available."""
         ...
 
-    def remove(self, connection: "ClientConnection") -> None:
+    def remove(self, connection: ClientConnection) -> None:
         """Forget a connection that has been closed."""
         ...
 
-    def log_protocol_error(self, connection: "ClientConnection", violation: str) -> None:
+    def log_protocol_error(self, connection: ClientConnection, violation: str) -> None:
         """Log that the client has violated the protocol."""
         ...
 
-    def disconnect(self, connection: "ClientConnection", reason: str | None) -> None:
+    def disconnect(self, connection: ClientConnection, reason: str | None) -> None:
         """Close the connection: gracefully, or by aborting it if a `reason` is given."""
         ...
 

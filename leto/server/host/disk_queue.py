@@ -9,7 +9,7 @@ contents of the disk are unknown, so no further job is submitted (fail-stop).
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 from leto.raft.errors import EventOutOfOrder
 from leto.server.host.tasks import Task, drive
@@ -20,9 +20,8 @@ from leto.wal import DiskOperation, ReadAt
 JobCallback: TypeAlias = Callable[[tuple[bytes, ...]], None]
 """A callback that receives the results of a job's read steps."""
 
-Result = TypeVar("Result")
 
-DiskJobs: TypeAlias = Generator[Sequence[DiskOperation], tuple[bytes, ...], Result]
+type DiskJobs[Result] = Generator[Sequence[DiskOperation], tuple[bytes, ...], Result]
 """A generator that yields the steps of one job at a time, and is sent each job's read results."""
 
 
@@ -55,7 +54,7 @@ class DiskQueue:
         # that still has bytes to send.
         self._turn.emit_last(DiskJob(self._last_job_id, tuple(steps)))
 
-    def submit_all(self, jobs: DiskJobs[Result], on_done: Callable[[Result], None]) -> None:
+    def submit_all[Result](self, jobs: DiskJobs[Result], on_done: Callable[[Result], None]) -> None:
         """Run the jobs of a generator one by one, then call `on_done` with its return value."""
         drive(jobs, self.submit, on_done)
 

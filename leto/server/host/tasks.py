@@ -18,19 +18,15 @@ Work that only needs much processor time is not a task, but a job of `leto.serve
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from operator import call
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from leto.raft.types import Micros
 from leto.server.host.timers import Timer, Timers
 
-ResultT = TypeVar("ResultT")
-StepT = TypeVar("StepT")
-ValueT = TypeVar("ValueT")
-
-Operation: TypeAlias = Callable[[Callable[[ValueT], None]], object]
+type Operation[ValueT] = Callable[[Callable[[ValueT], None]], object]
 """A function that starts something, and is given the callback for its result."""
 
-Task: TypeAlias = Generator[Operation[Any], Any, ResultT]
+type Task[ResultT] = Generator[Operation[Any], Any, ResultT]
 """A generator that yields operations, and is sent their results."""
 
 
@@ -38,12 +34,14 @@ def _ignore_result(_result: object) -> None:
     pass
 
 
-def start_task(task: Task[ResultT], on_result: Callable[[ResultT], None] = _ignore_result) -> None:
+def start_task[ResultT](
+    task: Task[ResultT], on_result: Callable[[ResultT], None] = _ignore_result
+) -> None:
     """Run a task up to its first wait, and call `on_result` when it has returned."""
     drive(task, call, on_result)
 
 
-def drive(
+def drive[StepT, ValueT, ResultT](
     steps: Generator[StepT, ValueT, ResultT],
     perform: Callable[[StepT, Callable[[ValueT], None]], object],
     on_result: Callable[[ResultT], None],
@@ -58,13 +56,13 @@ def drive(
         perform(step, partial(drive, steps, perform, on_result))
 
 
-def wait_for(operation: Operation[ValueT]) -> Task[ValueT]:
+def wait_for[ValueT](operation: Operation[ValueT]) -> Task[ValueT]:
     """Start an operation, and return the value that it passes to its callback."""
     value: ValueT = yield operation
     return value
 
 
-def wait_for_all(operations: Sequence[Operation[ValueT]]) -> Task[list[ValueT]]:
+def wait_for_all[ValueT](operations: Sequence[Operation[ValueT]]) -> Task[list[ValueT]]:
     """Start operations together, and return their results in the order in which they finish."""
     values: list[ValueT] = []
     if operations:
@@ -72,7 +70,7 @@ def wait_for_all(operations: Sequence[Operation[ValueT]]) -> Task[list[ValueT]]:
     return values
 
 
-def _start_all(
+def _start_all[ValueT](
     operations: Sequence[Operation[ValueT]], values: list[ValueT], resume: Callable[[None], None]
 ) -> None:
     for operation in operations:

@@ -54,7 +54,7 @@ class Timers:
             timer.fire(time)
         self._update_deadline()
 
-    def schedule(self, time: Micros, timer: "Timer") -> None:
+    def schedule(self, time: Micros, timer: Timer) -> None:
         """Push a heap entry that fires `timer` at `time`, and sweep the heap if it has grown.
 
         A sweep removes the entries of cancelled timers. Each entry is `(deadline, sequence number,

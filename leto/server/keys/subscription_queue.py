@@ -43,7 +43,7 @@ class _Change(PendingReply):
         client: ClientConnection,
         request: Request,
         now: Micros,
-        on_timeout: Callable[["_Change"], None],
+        on_timeout: Callable[[_Change], None],
     ) -> None:
         super().__init__(client, [request], now)
         self._on_timeout = on_timeout

@@ -39,7 +39,7 @@ class Submission:
 
     request: Request
     on_done: AttemptCallback
-    split: Callable[[], list["Submission"]] = list
+    split: Callable[[], list[Submission]] = list
     may_have_run: bool = False
     lost_leaders: int = 0
 

@@ -45,12 +45,12 @@ class MeetSide:
         ids = [self.store_id, *[shard.shard_id for shard in self.shard_map.shards]]
         return [known_id for known_id in ids if known_id not in {NO_SHARD, MISSING_SHARD}]
 
-    def knows_nodes_of(self, other_side: "MeetSide") -> bool:
+    def knows_nodes_of(self, other_side: MeetSide) -> bool:
         """Return whether this side already gossips with the shard of the other side."""
         shard = self.shard_map.find_shard(other_side.shard_map.own_shard_id)
         return shard is not None and bool(shard.nodes)
 
-    def is_unrelated_to(self, other_side: "MeetSide") -> bool:
+    def is_unrelated_to(self, other_side: MeetSide) -> bool:
         """Return whether the two sides certainly belong to different clusters."""
         have_store_ids = bool(self.store_id and other_side.store_id)
         return have_store_ids and set(self.known_ids).isdisjoint(other_side.known_ids)

@@ -155,7 +155,7 @@ class Site(System):
             self._errors.take(host)
             try:
                 exit_code = main()
-            except (PropertyViolated, AssertionError):
+            except PropertyViolated, AssertionError:
                 raise
             except Exception as error:
                 explanation = f"{host.name} has crashed: {describe_exception(error)}"

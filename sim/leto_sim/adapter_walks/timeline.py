@@ -83,7 +83,7 @@ class Timeline:
         """Return what `length` was at an earlier time."""
         return max(length for at_us, length in self._confirmed if at_us <= max(0, time_us))
 
-    def branch(self, length: int) -> "Timeline":
+    def branch(self, length: int) -> Timeline:
         """Return a new timeline that has the first writes of this one."""
         timeline = Timeline(self._writes, self._new_reference, self._scheduler)
         for token in self._tokens[:length]:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from leto.raft.types import Micros
 from leto.resp import Reply
@@ -17,8 +17,6 @@ from leto_sim.runs.answers import Answer
 from leto_sim.workloads import Query
 from leto_sim.world.result import PropertyViolated, SimulationFailed
 from leto_sim.world.time import MS, detect_stalled_time
-
-ResultT = TypeVar("ResultT")
 
 # ruff: noqa: ANN401 - the options of the inherited methods
 
@@ -92,7 +90,7 @@ class WatchedCluster(SimulatedCluster):
         """The virtual time with the pauses of scripts, so that it advances as `now_ms` does."""
         return self.now_us + self._script_pauses_ms * MS
 
-    def _list(
+    def _list[ResultT](
         self, call: str, request: Callable[[], ResultT], format_result: Callable[[ResultT], str]
     ) -> ResultT:
         """Make a request, and list it with its outcome."""

@@ -191,7 +191,7 @@ class Checkers:
         for hook in self._hooks["on_node_started"]:
             hook(node)
 
-    def fork_for_split(self, index: Index) -> "Checkers":
+    def fork_for_split(self, index: Index) -> Checkers:
         """Return checkers for a new shard that shares this shard's log up to `index`.
 
         The new checkers share this one's coverage counters and `on_change` callback.

@@ -189,7 +189,7 @@ class ConfigurationChecker(Checker):
         later = [item for item in self._histories[node.node_id] if item[0] > index]
         self._histories[node.node_id] = [(index, snapshot.configuration), *later]
 
-    def _record_entries(self, node: ObservedNode, entries: Sequence["Entry"]) -> None:
+    def _record_entries(self, node: ObservedNode, entries: "Sequence[Entry]") -> None:
         """Check the configurations among `entries`, and append them to the node's history.
 
         The first configuration after a shard split has entirely new members, so it is not compared
@@ -219,7 +219,7 @@ class ConfigurationChecker(Checker):
         self,
         node: ObservedNode,
         new_configuration: Configuration,
-        durable_states: "Mapping[NodeId, DurableState]",
+        durable_states: Mapping[NodeId, DurableState],
     ) -> None:
         """Check that each joining member that is being promoted to voter has caught up (§4.2.1).
 

@@ -146,7 +146,7 @@ class ElectionChecker(Checker):
         elif term == before.current_term and before.voted_for is not None:
             raise node_violation(ONE_VOTE, node, f"erases the vote on its disk, which was {before}")
 
-    def voters_of(self, term: "Term", candidate: "NodeId") -> AbstractSet["NodeId"]:
+    def voters_of(self, term: "Term", candidate: "NodeId") -> "AbstractSet[NodeId]":
         """Return the nodes whose vote for `candidate` in `term` is durable."""
         return self._voters.get((term, candidate), frozenset())
 
@@ -409,7 +409,7 @@ class TermChecker(Checker):
                 f"remains the leader of term {node.status.current_term} without responses from a quorum",
             )
 
-    def _response_times(self, node: ObservedNode) -> dict["NodeId", "Micros"]:
+    def _response_times(self, node: ObservedNode) -> "dict[NodeId, Micros]":
         """Return each follower's last response time; reset when term or configuration changes.
 
         The result is the stored dictionary of the leader `node`, which callers update.

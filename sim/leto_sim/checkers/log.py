@@ -288,7 +288,7 @@ class DurabilityChecker(Checker):
             explanation = f"restarts with a log that ends at index {last_index}, although it acknowledged entry {acked_index}"
             raise node_violation(ACKNOWLEDGED_ENTRIES_KEPT, node, explanation)
 
-    def check_truncation(self, node: ObservedNode, write: "Write") -> None:
+    def check_truncation(self, node: ObservedNode, write: Write) -> None:
         """Check that a truncation drops acknowledged entries only in a later term.
 
         Called before the write is applied to `node.durable_state`.

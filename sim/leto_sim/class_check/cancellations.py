@@ -126,7 +126,7 @@ def _check_state(
     case: Case,
     call: Call,
     trial: int,
-    new_run: Callable[[], "_Run"],
+    new_run: Callable[[], _Run],
     read_references: Callable[[], Sequence[Outcome]],
 ) -> Violation | None:
     """Repeat a run without the later calls, and report an assertion that then fails in `state`."""
@@ -155,7 +155,7 @@ def _ends_with_assertion(outcome: Outcome) -> bool:
     return label == STATE and result.error is not None and result.error.is_assertion
 
 
-def _read_states(case: Case, new_runs: Sequence[Callable[[], "_Run"]]) -> list[Outcome]:
+def _read_states(case: Case, new_runs: Sequence[Callable[[], _Run]]) -> list[Outcome]:
     return [new_run().read_state(case.subject.timeout_s) for new_run in new_runs]
 
 

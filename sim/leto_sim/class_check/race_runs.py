@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from functools import partial
 from types import FrameType, ModuleType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import attrs
 
@@ -45,8 +45,6 @@ from leto_sim.hosts.points import Point
 from leto_sim.hosts.threads import SimulatedThread
 from leto_sim.hosts.tracing import TRACING
 from leto_sim.world.time import SECOND
-
-CallerT = TypeVar("CallerT", bound=Caller)
 
 MOMENT_S: Final = 0.005
 """Enough time for the threads that a call has woken, unless they sleep or sync."""
@@ -89,7 +87,7 @@ class Schedule:
     seed: int = 0
 
 
-class RaceRun(ABC, Generic[CallerT]):
+class RaceRun[CallerT: Caller](ABC):
     """One run of a case.
 
     Attributes:

@@ -104,11 +104,7 @@ class AccessFinder:
         self._lines: dict[int, tuple[CodeType, Mapping[int, Sequence[_Expression]]]] = {}
 
     def find(self, frame: FrameType) -> Accesses:
-        """Return the accesses of the line that a frame is about to execute.
-
-        In a tracer, the thread must not wait afterwards: before Python 3.13, the tracer's return
-        would overwrite variables with the values that are read here.
-        """
+        """Return the accesses of the line that a frame is about to execute."""
         code, accesses = frame.f_code, Accesses()
         if id(code) not in self._lines:  # comparing code is slow
             self._lines[id(code)] = code, _analyze(code)
@@ -254,7 +250,7 @@ def _find_variables(
         return []
     if type(name) is str:
         return [_Expression(_Scope.LOCAL, name, column)]
-    # Since Python 3.13, two instructions may be joined. Only the first has a column.
+    # Python has joined two instructions. Only the first has a column.
     first = _Expression(_Scope.LOCAL, name[0], column)
     second = _Expression(_Scope.LOCAL, name[1], None)
     return [second] if _is_store(operation) else [first, second]

@@ -1,9 +1,9 @@
 """Access to a buffer that a program passes to a system call."""
 
-from typing import Any
+from collections.abc import Buffer
 
 
-def bytes_view(buffer: Any) -> memoryview:  # noqa: ANN401 - Python 3.11 has no type for buffers
+def bytes_view(buffer: Buffer) -> memoryview:
     """Return a flat view of a buffer's bytes. Use it, and each slice that you pass on, in `with`.
 
     Otherwise the traceback of a failed call keeps the view, and the program gets `BufferError` if

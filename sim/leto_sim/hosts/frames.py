@@ -73,7 +73,7 @@ class SourceLine(NamedTuple):
     number: int
 
     @classmethod
-    def of(cls, frame: FrameType) -> "SourceLine":
+    def of(cls, frame: FrameType) -> SourceLine:
         return cls(frame.f_code, line_of(frame))
 
     @property

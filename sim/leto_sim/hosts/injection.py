@@ -20,7 +20,7 @@ from leto_sim.hosts.points import Point
 from leto_sim.hosts.process import Kernel
 from leto_sim.hosts.supervisor import POINT_TIMEOUT_US, HostProcess, wait_for_effect
 from leto_sim.hosts.threads import TURN_US, injecting_fault
-from leto_sim.nemesis.interpreter import Arguments, FaultInterpreter, Link, Undo, select_by_mask
+from leto_sim.nemesis.interpreter import FaultInterpreter, Link, Undo, select_by_mask
 from leto_sim.world.randomness import Draws
 from leto_sim.world.time import MS, SECOND
 
@@ -241,7 +241,7 @@ class _Injection(FaultInterpreter):
     def _node_names(self) -> Sequence[str]:
         return list(self._hosts)
 
-    def after(
+    def after[*Arguments](
         self, after_us: Micros, callback: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
         injector, end_us = self._injector, self._injector.kernel.scheduler.now + after_us

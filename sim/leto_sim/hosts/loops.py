@@ -9,8 +9,8 @@ lets time pass; see `SimulatedThread.on_round`. How quickly depends on the kind 
 3. Any other loop may be a computation that ends by itself. Time passes at about the speed of real
    Python, because timeouts would otherwise expire that are long enough in reality.
 
-Counting needs a tracer, which makes Python 3.11 about twice as slow. So threads that are not traced
-for their stalls get one only if the source of the code that starts them seems able to spin.
+Counting needs a tracer, which slows Python down. So threads that are not traced for their stalls
+get one only if the source of the code that starts them seems able to spin.
 """
 
 import ast
@@ -109,7 +109,7 @@ def _parse_loops(path: str) -> list[ast.While] | None:
     try:
         with warnings.catch_warnings(action="ignore"):
             tree = ast.parse("".join(lines))
-    except (RecursionError, SyntaxError, ValueError):
+    except RecursionError, SyntaxError, ValueError:
         return None
     return [node for node in ast.walk(tree) if isinstance(node, ast.While)]
 

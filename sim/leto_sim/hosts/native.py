@@ -109,7 +109,7 @@ def _note_native_thread(kernel: Kernel) -> None:
 def _list_numbers(directory: str) -> set[int]:
     try:
         return set(map(int, os.listdir(directory)))  # noqa: PTH208 - `pathlib` is slow
-    except (FileNotFoundError, PermissionError):  # this system does not tell
+    except FileNotFoundError, PermissionError:  # this system does not tell
         return set()
 
 
@@ -136,7 +136,7 @@ def _python_sockets() -> set[int]:
     return set(map(_socket.socket.fileno, sockets))
 
 
-def _watch_traffic(sockets: dict[int, int]) -> "select.epoll | None":
+def _watch_traffic(sockets: dict[int, int]) -> select.epoll | None:
     """Return an `epoll` that reports each connection on which something arrives from now on.
 
     A connection is nearly always writable. So an edge-triggered `epoll` reports it after any

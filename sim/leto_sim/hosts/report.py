@@ -133,7 +133,7 @@ class Totals:
         journal: HostJournal,
         storms: Storms,
         raft: RaftChecks,
-    ) -> "Totals":
+    ) -> Totals:
         """Return the totals of one run."""
         return cls(
             runs=1,
@@ -163,7 +163,7 @@ class Totals:
             raft_events=raft.event_count,
         )
 
-    def add(self, other: "Totals") -> None:
+    def add(self, other: Totals) -> None:
         for name, value in attrs.asdict(other, recurse=False).items():
             is_union = type(value) in {dict, frozenset}
             setattr(

@@ -36,7 +36,7 @@ class Machine(Protocol):
     disk: Disk | None
     project: Project | None
     points: Points
-    processes: list["HostProcess"]
+    processes: list[HostProcess]
 
     @property
     def is_running(self) -> bool: ...

@@ -114,7 +114,7 @@ class _Reader:
             return self.read_value()
         try:
             return _parse_atom(atom)
-        except (ValueError, ArithmeticError):  # `int()` accepts at most 4,300 digits
+        except ValueError, ArithmeticError:  # `int()` accepts at most 4,300 digits
             raise NotEdn(f"{atom[:20]}... is too large a number", self.line) from None
 
     def read_items(self) -> Iterator[tuple[int, Edn]]:

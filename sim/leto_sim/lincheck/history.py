@@ -9,11 +9,11 @@ from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from math import isfinite
-from typing import Final, Protocol, TypeAlias, TypeVar, cast
+from typing import Final, Protocol, TypeAlias, cast
 
 import attrs
 
-from leto_sim.lincheck.model import CommandT, Model, Operation, ResultT
+from leto_sim.lincheck.model import Model, Operation
 
 FORMAT = "leto-history"
 VERSION = 1
@@ -48,21 +48,17 @@ def errors_at_line(line_number: int) -> Generator[None]:
         raise HistoryError(f"line {line_number}: {error}") from None
 
 
-CommandT_contra = TypeVar("CommandT_contra", contravariant=True)
-ResultT_contra = TypeVar("ResultT_contra", contravariant=True)
-
-
-class OperationEncoder(Protocol[CommandT_contra, ResultT_contra]):
+class OperationEncoder[CommandT, ResultT](Protocol):
     """The protocol for converting commands and results to JSON, for files and display."""
 
-    def encode(self, command: CommandT_contra) -> tuple[str, Sequence[Json]]:
+    def encode(self, command: CommandT) -> tuple[str, Sequence[Json]]:
         """Return the command's name and arguments."""
 
-    def encode_result(self, result: ResultT_contra | None) -> Json:
+    def encode_result(self, result: ResultT | None) -> Json:
         """Return the result as JSON."""
 
 
-class Dialect(OperationEncoder[CommandT, ResultT], Protocol[CommandT, ResultT]):
+class Dialect[CommandT, ResultT](OperationEncoder[CommandT, ResultT], Protocol):
     """The JSON encoding of one model's commands and results. Decoding may raise `FieldError`.
 
     Attributes:
@@ -87,7 +83,7 @@ class Dialect(OperationEncoder[CommandT, ResultT], Protocol[CommandT, ResultT]):
         return name not in self.silent
 
 
-def write_history(
+def write_history[CommandT, ResultT](
     history: Iterable[Operation[CommandT, ResultT]], dialect: Dialect[CommandT, ResultT]
 ) -> Iterator[str]:
     """Serialize a history in the native format.
@@ -117,7 +113,7 @@ def write_history(
         yield json.dumps(record)
 
 
-def read_history(
+def read_history[CommandT, ResultT](
     lines: Iterable[str], dialect: Dialect[CommandT, ResultT]
 ) -> list[Operation[CommandT, ResultT]]:
     """Parse a history in the native format.
@@ -145,7 +141,7 @@ def records_in(lines: Iterable[str]) -> Iterator[tuple[int, Record]]:
                 raise HistoryError(f"line {line_number}: {error}") from None
 
 
-def as_operations(
+def as_operations[CommandT, ResultT](
     records: Iterable[tuple[int, Record]], dialect: Dialect[CommandT, ResultT]
 ) -> list[Operation[CommandT, ResultT]]:
     """Validate records, and convert them to operations. The first record may be a header.
@@ -163,7 +159,7 @@ def as_operations(
     return _with_ranked_times(history)
 
 
-def _with_ranked_times(
+def _with_ranked_times[CommandT, ResultT](
     history: list[Operation[CommandT, ResultT]],
 ) -> list[Operation[CommandT, ResultT]]:
     """Replace all times by their ranks in sorted order, unless they are all integers already."""
@@ -207,7 +203,7 @@ def _check_header(record: Mapping[str, Json], model: str, *, is_first: bool) -> 
         )
 
 
-def _as_operation(
+def _as_operation[CommandT, ResultT](
     record: Mapping[str, Json], dialect: Dialect[CommandT, ResultT]
 ) -> Operation[CommandT, ResultT]:
     """Validate one record, and convert it to an operation. May raise `FieldError`."""

@@ -9,10 +9,10 @@ also an order for the plain model. If it finds none, another order may still exi
 from collections.abc import Callable, Hashable, Sequence
 from typing import cast
 
-from leto_sim.lincheck.model import IMPOSSIBLE, CommandT, Impossible, Model, Operation, ResultT
+from leto_sim.lincheck.model import IMPOSSIBLE, Impossible, Model, Operation
 
 
-class InKnownOrder(Model[CommandT, ResultT]):
+class InKnownOrder[CommandT, ResultT](Model[CommandT, ResultT]):
     """A model whose state is the number of commands applied so far, and the state of `model`.
 
     Args:

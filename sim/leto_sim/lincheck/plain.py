@@ -107,7 +107,7 @@ def _apply(state: _State, call: MethodCall) -> tuple[_State, object] | None:
     instance = deepcopy(state.instance)
     try:
         result = consume(getattr(instance, call.name)(*deepcopy(call.arguments)))
-    except (AttributeError, NameError, TypeError):  # a mistake in the model
+    except AttributeError, NameError, TypeError:  # a mistake in the model
         raise
     except Exception:  # noqa: BLE001 - see `PlainModel`
         return None

@@ -20,16 +20,14 @@ from collections.abc import Callable, Generator, Hashable, Iterable, Sequence
 from functools import cache
 from itertools import pairwise
 from math import inf
-from typing import Final, Generic
+from typing import Final
 
 import attrs
 
 from leto_sim.lincheck.model import (
     IMPOSSIBLE,
-    CommandT,
     Model,
     Operation,
-    ResultT,
     States,
     Verdict,
 )
@@ -41,7 +39,7 @@ DEFAULT_STEP_BUDGET = 2_000_000  # about a second, and at most 400 MB
 
 
 @attrs.frozen
-class Finding(Generic[CommandT, ResultT]):
+class Finding[CommandT, ResultT]:
     """The result of `check_history`.
 
     Attributes:
@@ -57,7 +55,7 @@ class Finding(Generic[CommandT, ResultT]):
     steps: int = 0
 
 
-def check_history(
+def check_history[CommandT, ResultT](
     history: Iterable[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
     step_budget: int = DEFAULT_STEP_BUDGET,
@@ -93,7 +91,7 @@ def check_history(
     return Finding(Verdict.LINEARIZABLE, steps=steps)
 
 
-class Search(Generic[CommandT, ResultT]):
+class Search[CommandT, ResultT]:
     """A resumable search for a linearization of one key's operations, in bounded work slices.
 
     Each `next(turns)` does a bounded amount of work. If `may_decide` is false, the shortcut
@@ -127,7 +125,7 @@ class Search(Generic[CommandT, ResultT]):
             verdict = next(self.turns)
         return verdict
 
-    def _search(self) -> Generator[Verdict, None, None]:
+    def _search(self) -> Generator[Verdict]:
         """Yield `UNKNOWN` after each turn (a bounded slice of work), and then the verdict forever.
 
         Most histories are decided within one turn. Only for the others is it worth computing the
@@ -279,7 +277,7 @@ class Search(Generic[CommandT, ResultT]):
             unplaced_count -= has_returned[last_writer]
 
 
-def find_required_successors(
+def find_required_successors[CommandT, ResultT](
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Sequence[int] | None:
     """Return, for each operation, a bit mask of those that must observe the state it produces.
@@ -323,7 +321,7 @@ def find_required_successors(
     return successors if _can_states_persist(spans, model, operations) else None
 
 
-def _can_states_persist(
+def _can_states_persist[CommandT, ResultT](
     spans: Sequence[tuple[float, float]],
     model: Model[CommandT, ResultT],
     operations: Sequence[Operation[CommandT, ResultT]],
@@ -344,7 +342,7 @@ def _can_states_persist(
     return True
 
 
-def _find_writers(
+def _find_writers[CommandT, ResultT](
     model: Model[CommandT, ResultT], operations: Sequence[Operation[CommandT, ResultT]]
 ) -> Callable[[States], Sequence[int]]:
     """Return a function that lists the operations that can have produced any of given states.
@@ -377,7 +375,7 @@ def _find_writers(
     return writers_of
 
 
-class EventList(Generic[CommandT, ResultT]):
+class EventList[CommandT, ResultT]:
     """The unplaced invocations and returns in time order, as a doubly linked list in arrays.
 
     Position 0 is the head. An operation that never returned has only its invocation.

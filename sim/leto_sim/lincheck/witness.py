@@ -5,16 +5,14 @@ writes that it may have observed (`Model.found`) are kept too.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final, Generic
+from typing import Final
 
 import attrs
 
 from leto_sim.lincheck.history import Json, OperationEncoder
 from leto_sim.lincheck.model import (
-    CommandT,
     Model,
     Operation,
-    ResultT,
     Verdict,
 )
 from leto_sim.lincheck.search import Search
@@ -26,7 +24,7 @@ _TEXT_COLUMNS_MAX: Final = 36
 
 
 @attrs.frozen
-class Witness(Generic[CommandT, ResultT]):
+class Witness[CommandT, ResultT]:
     """A small subset of one key's operations that is not linearizable.
 
     Attributes:
@@ -40,7 +38,7 @@ class Witness(Generic[CommandT, ResultT]):
     left_out: int
 
 
-def find_witness(
+def find_witness[CommandT, ResultT](
     operations: Sequence[Operation[CommandT, ResultT]], model: Model[CommandT, ResultT]
 ) -> Witness[CommandT, ResultT]:
     """Shrink a non-linearizable history to a small witness.
@@ -78,7 +76,7 @@ def find_witness(
     return Witness(tuple(needed), tuple(search.longest_order), len(operations) - len(needed))
 
 
-def _possible_writers(
+def _possible_writers[CommandT, ResultT](
     reader: Operation[CommandT, ResultT],
     operations: Sequence[Operation[CommandT, ResultT]],
     model: Model[CommandT, ResultT],
@@ -111,7 +109,7 @@ def _with_writers(indexes: Sequence[int], writers: Sequence[Sequence[int]]) -> S
     return sorted(needed)
 
 
-def timeline(
+def timeline[CommandT, ResultT](
     witness: Witness[CommandT, ResultT],
     dialect: OperationEncoder[CommandT, ResultT],
     *,
@@ -148,7 +146,7 @@ def timeline(
         yield f"      … and {len(witness.operations) - len(rows)} more"
 
 
-def describe_operation(
+def describe_operation[CommandT, ResultT](
     operation: Operation[CommandT, ResultT],
     encoder: OperationEncoder[CommandT, ResultT],
     *,
@@ -172,7 +170,9 @@ def _format_argument(value: Json) -> str:
     return "nil" if value is None else str(value)
 
 
-def _format_bar(operation: Operation[CommandT, ResultT], columns: dict[int, int]) -> str:
+def _format_bar[CommandT, ResultT](
+    operation: Operation[CommandT, ResultT], columns: dict[int, int]
+) -> str:
     """Draw an operation's duration as `|---|`, or as `|--->` if it never returned."""
     start = columns[operation.invoked]
     if operation.returned is None:

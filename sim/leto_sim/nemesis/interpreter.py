@@ -8,14 +8,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import product
-from typing import Final, TypeAlias, TypeVarTuple, assert_never
+from typing import Final, TypeAlias, assert_never
 
 from leto.raft.types import Micros
 from leto_sim import faults as f
 from leto_sim.world.randomness import Draws, exponential_us
 from leto_sim.world.time import MS
 
-Arguments = TypeVarTuple("Arguments")
 Link: TypeAlias = tuple[str, str]  # a directed link: (source name, target name)
 Undo: TypeAlias = Callable[[], None]
 _RETRY_INTERVAL_US: Final = 20 * MS
@@ -168,7 +167,7 @@ class FaultInterpreter(ABC):
     def _node_names(self) -> Sequence[str]: ...
 
     @abstractmethod
-    def after(
+    def after[*Arguments](
         self, after_us: Micros, callback: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
         """Call `callback` after `after_us`, unless all faults have been healed by then."""

@@ -11,7 +11,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 from random import Random
-from typing import Any, Final, Generic, TypeAlias, assert_never
+from typing import Any, Final, TypeAlias, assert_never
 
 import attrs
 
@@ -20,14 +20,13 @@ from leto_sim import faults as f
 from leto_sim.checkers.coverage import CoveragePoint
 from leto_sim.nemesis.cluster_view import ClusterView, NodeView
 from leto_sim.nemesis.interpreter import (
-    Arguments,
     FaultInterpreter,
     Link,
     links_of,
     select_by_mask,
     with_reverse_links,
 )
-from leto_sim.nemesis.operator import MachineT, OperatedCluster, Operator
+from leto_sim.nemesis.operator import OperatedCluster, OperatedMachine, Operator
 from leto_sim.world.randomness import Draws
 from leto_sim.world.time import MS, TRUE_RATE
 
@@ -40,7 +39,7 @@ _STARVED_LEADER_PROBABILITY: Final = 0.3  # probability; see `Nemesis.heal_quoru
 _FULL_LEADER_PROBABILITY: Final = 0.5  # probability that an unhealed leader gets a full disk
 
 
-class Nemesis(ClusterView, FaultInterpreter, Generic[MachineT]):
+class Nemesis[MachineT: OperatedMachine](ClusterView, FaultInterpreter):
     """The base class for injecting faults into a simulated cluster and healing them."""
 
     cluster: OperatedCluster
@@ -158,7 +157,7 @@ class Nemesis(ClusterView, FaultInterpreter, Generic[MachineT]):
     def _draws_for(self, purpose: str) -> Draws:
         return Draws(self.cluster.scenario.seed, purpose, self.now_us)
 
-    def after(
+    def after[*Arguments](
         self, after_us: Micros, callback: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
         """Call `callback` after `after_us`, unless the fault phase has ended by then."""

@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import combinations
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import attrs
 
@@ -68,9 +68,6 @@ class OperatedMachine(Protocol):
     def node_id(self) -> NodeId | None: ...
 
 
-MachineT = TypeVar("MachineT", bound=OperatedMachine)
-
-
 class OperatedCluster(OperatedWorld, Protocol):
     """The interface that the nemesis needs from a simulated cluster."""
 
@@ -98,7 +95,7 @@ class Survivor:
     known_members: tuple[str, ...]  # empty if it is not a member itself
 
 
-class Operator(ABC, Generic[MachineT]):
+class Operator[MachineT: OperatedMachine](ABC):
     """The base class of the simulated administrator, which ignores unsafe requests.
 
     A machine here is the simulated computer on which a node runs, not a state machine.

@@ -9,7 +9,7 @@ scripted sequences of faults that independent random choices would hardly ever p
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
 from random import Random
-from typing import Final, TypeAlias, TypeVar, cast, get_args, get_type_hints
+from typing import Final, TypeAlias, cast, get_args, get_type_hints
 
 import attrs
 
@@ -32,8 +32,7 @@ StaleLeaderFault: TypeAlias = (
     | f.IsolateWithStoppedClock
 )
 """Faults that may leave a stale leader; the plan sends reads to all leaders with each of them."""
-FaultT = TypeVar("FaultT")
-Planned: TypeAlias = tuple[Micros, FaultT]
+type Planned[FaultT] = tuple[Micros, FaultT]
 """The time at which to inject a fault, and the fault."""
 
 _HALF: Final = 0.5
@@ -101,7 +100,7 @@ def _time_of(planned: Planned[object]) -> Micros:
     return planned[0]
 
 
-def _draw_random_faults(
+def _draw_random_faults[FaultT](
     rng: Random, bounds: PlanBounds, fault_types: Sequence[type[FaultT]]
 ) -> Iterator[Planned[FaultT]]:
     """Yield faults at random times, from a random weighted subset of `fault_types`.
@@ -195,7 +194,7 @@ def _draw_snapshot_interruptions(
 # --- Drawing the fields of a fault ---
 
 
-def draw_fault(rng: Random, bounds: PlanBounds, fault_type: type[FaultT]) -> FaultT:
+def draw_fault[FaultT](rng: Random, bounds: PlanBounds, fault_type: type[FaultT]) -> FaultT:
     """Return a fault of the given type with random fields, from very mild to very severe.
 
     A field's generator is looked up as `Class.field`, then as `field`, and is given the fields
@@ -225,19 +224,19 @@ def _draw_half_of_nodes(rng: Random, bounds: PlanBounds) -> tuple[f.Victim, ...]
     return tuple(rng.sample(range(bounds.nodes), (bounds.nodes + 1) // 2))
 
 
-def _up_to_victims(count_max: int) -> "FieldGenerator":
+def _up_to_victims(count_max: int) -> FieldGenerator:
     """Return a function that draws a tuple of at most `count_max` victims for a fault's field."""
     return lambda rng, bounds, _: _draw_half_of_nodes(rng, bounds)[: rng.randint(0, count_max)]
 
 
-def _timeout_fraction(*fractions: float) -> "FieldGenerator":
+def _timeout_fraction(*fractions: float) -> FieldGenerator:
     """Return a function that draws a duration up to one of `fractions` of the election timeout."""
     return lambda rng, bounds, _: int(
         bounds.election_timeout_us * rng.choice(fractions) * (1 - rng.random())
     )
 
 
-def _one_of(*values: object) -> "FieldGenerator":
+def _one_of(*values: object) -> FieldGenerator:
     """Return a function that draws one of `values` for a fault's field."""
     return lambda rng, _, __: rng.choice(values)
 

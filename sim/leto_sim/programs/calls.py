@@ -249,7 +249,7 @@ def _format_reply(reply: Reply) -> str:
             return repr(None if isinstance(reply, replies.NullArray) else reply)
 
 
-def _format_request(request: Request, masked: "re.Pattern[str]" = _NEVER_MATCHES) -> str:
+def _format_request(request: Request, masked: re.Pattern[str] = _NEVER_MATCHES) -> str:
     """Format a request as one short printable line, with matches of `masked` replaced by `*`."""
     formatted_args = []
     for arg in request[:_ARGS_MAX]:

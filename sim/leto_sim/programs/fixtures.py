@@ -1,7 +1,7 @@
 """The parameters of a simulated test: pytest's fixtures, default values, and the world."""
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -134,11 +134,7 @@ def as_pytest_test(
 
 def signature_of(function: Callable[..., object]) -> inspect.Signature:
     """Return a signature, even if an annotation has a name that only type checkers import."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415 - new in this version
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def _copy_containers(value: Any) -> object:  # noqa: ANN401

@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from importlib import import_module
 from threading import Event, Thread
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 
 from leto_sim.programs.calls import CallFault, CallTracker
@@ -14,7 +14,6 @@ from leto_sim.programs.proxy import DOWN_S, Proxy, real_now_us
 if TYPE_CHECKING:
     import redis
 
-ResultT = TypeVar("ResultT")
 _RESTART_TIMEOUT_S: Final = 60.0
 
 
@@ -62,7 +61,7 @@ class RealWorld:
         """Return the test's own client, which bypasses the proxy."""
         return self._client
 
-    def supervise(self, main: Callable[..., ResultT], *arguments: object) -> ResultT:
+    def supervise[ResultT](self, main: Callable[..., ResultT], *arguments: object) -> ResultT:
         """Call a program's main function, and restart it when it fails, like a process supervisor.
 
         Args:
@@ -85,7 +84,7 @@ class RealWorld:
                     raise
                 time.sleep(DOWN_S)
 
-    def run(self, test: "Callable[[RealWorld], object]") -> object:
+    def run(self, test: Callable[[RealWorld], object]) -> object:
         """Run `test(world)` and return its result; stop the proxy and flush the database."""
         try:
             return test(self)

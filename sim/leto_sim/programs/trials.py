@@ -40,7 +40,7 @@ class Trial:
     selection: Selection = attrs.Factory(Selection)
     private_packages: frozenset[str] | None = None
 
-    def select(self, **changes: Any) -> "Trial":  # noqa: ANN401
+    def select(self, **changes: Any) -> Trial:  # noqa: ANN401
         """Return the same trial with other values for some fields of its `selection`."""
         return attrs.evolve(self, selection=attrs.evolve(self.selection, **changes))
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 FOLDER: Final = "leto-runs"
 _NAME_MAX: Final = 120
 
-running_test: Final[list["pytest.Item"]] = []
+running_test: "Final[list[pytest.Item]]" = []
 """pytest's current test. The list is empty without the plugin."""
 
 

@@ -311,10 +311,9 @@ def _build_canonicalizer(cls: type) -> Callable[..., CanonicalValue]:
     return canonicalize
 
 
-_SCALAR_TYPES: Final = frozenset({int, bytes, str, bool, float, type(None)})
-_CANONICALIZERS: Final[dict[type, Callable[..., CanonicalValue]]] = dict.fromkeys(
-    _SCALAR_TYPES, lambda value: value
-) | {
+_SCALAR_TYPES: Final = frozenset[type]({int, bytes, str, bool, float, type(None)})
+_CANONICALIZERS: Final[dict[type, Callable[..., CanonicalValue]]] = {
+    **dict.fromkeys(_SCALAR_TYPES, lambda value: value),
     tuple: lambda value: tuple([canonical(part) for part in value]),
     # Hand-written for speed, because these are by far the most frequent types.
     AppendEntries: lambda message: (

@@ -1,7 +1,7 @@
 """Levels. A level is a system, and a function that draws a scenario for it from a seed."""
 
 from collections.abc import Callable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import attrs
 
@@ -17,11 +17,9 @@ CLUSTER_CHECKS: Final = (
 )
 _SPLITTING_SEEDS: Final = range(1_009, 1 << 64, 10)  # tests and mutants rely on lower seeds
 
-ScenarioT = TypeVar("ScenarioT", bound=AnyScenario)
-
 
 @attrs.frozen(kw_only=True)
-class Level(Generic[ScenarioT]):
+class Level[ScenarioT: AnyScenario]:
     """A simulation level: its scenario type, and the functions that draw and run scenarios.
 
     Attributes:
@@ -75,7 +73,7 @@ class Level(Generic[ScenarioT]):
         self.validate(scenario)
         return self.new_run(scenario, self.system or self.default_system(scenario), traced=traced)
 
-    def with_system(self, system: SystemUnderTest) -> "Level[ScenarioT]":
+    def with_system(self, system: SystemUnderTest) -> Level[ScenarioT]:
         """Return a copy of this level that simulates the given system instead of the default.
 
         Raises:

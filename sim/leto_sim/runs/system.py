@@ -26,7 +26,7 @@ class System:
         self.journal = journal
 
     @staticmethod
-    def without_nodes(seed: int, *, traced: bool) -> "System":
+    def without_nodes(seed: int, *, traced: bool) -> System:
         """Return a system that has only a clock and a journal."""
         scheduler = Scheduler()
         return System(seed, scheduler, Journal(scheduler, tuple, traced=traced))

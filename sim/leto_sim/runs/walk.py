@@ -11,7 +11,7 @@ Leto or from the walk, counts as a violation.
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from random import Random
-from typing import Any, ClassVar, Final, Self, TypeVar
+from typing import Any, ClassVar, Final, Self
 
 import attrs
 
@@ -24,7 +24,6 @@ from leto_sim.runs.walk_scenario import Limit, Step, WalkScenario
 from leto_sim.world.randomness import stream
 
 _STEP_SEED_BITS: Final = 24
-MethodT = TypeVar("MethodT", bound=Callable[[Any, Random], None])
 
 
 @attrs.frozen
@@ -50,7 +49,9 @@ class Variant:
     steps_max: int
 
 
-def action(share: float = 0.5, weight: float = 1.0) -> Callable[[MethodT], MethodT]:
+def action[MethodT: Callable[[Any, Random], None]](
+    share: float = 0.5, weight: float = 1.0
+) -> Callable[[MethodT], MethodT]:
     """Mark a method of a walk as a kind of step. The method gets the step's random generator.
 
     An action must cope with any state, because shrinking removes the steps that preceded it.

@@ -1,14 +1,10 @@
 """The input of a walk. It determines the run completely."""
 
-from typing import TypeVar
-
 import attrs
 
 from leto.raft import Config
 from leto.raft.types import Micros
 from leto_sim.world.scenario import AnyScenario
-
-SettingsT = TypeVar("SettingsT", bound=attrs.AttrsInstance)
 
 
 @attrs.frozen
@@ -60,7 +56,9 @@ class WalkScenario(AnyScenario):
         """Return the value of the limit called `name`, or `default` if there is none."""
         return next((limit.value for limit in self.limits if limit.name == name), default)
 
-    def settings(self, prefix: str, defaults: SettingsT) -> SettingsT:
+    def settings[SettingsT: attrs.AttrsInstance](
+        self, prefix: str, defaults: SettingsT
+    ) -> SettingsT:
         """Return a copy of the attrs object `defaults` with the limits named `prefix.field`."""
         changes: dict[str, int] = {}
         for limit in self.limits:

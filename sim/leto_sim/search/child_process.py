@@ -14,11 +14,9 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from subprocess import PIPE, Popen
-from typing import TypeVar, cast
+from typing import cast
 
 from leto_sim.search.process_pool import collect_garbage_rarely
-
-ResultT = TypeVar("ResultT")
 
 
 class Child:
@@ -56,7 +54,7 @@ class Child:
 _idle_children: list[Child] = []
 
 
-def call_in_child(function: Callable[..., ResultT], *arguments: object) -> ResultT:
+def call_in_child[ResultT](function: Callable[..., ResultT], *arguments: object) -> ResultT:
     """Call a function in a child that does nothing else meanwhile, and that later calls reuse.
 
     Raises:

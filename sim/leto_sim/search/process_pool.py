@@ -13,14 +13,13 @@ from contextlib import contextmanager
 from multiprocessing import active_children, get_context, parent_process
 from multiprocessing.connection import wait
 from threading import Event, Thread, current_thread, main_thread
-from typing import Final, TypeVar
+from typing import Final
 
 from leto.platforms import require_posix
 
 EXIT_ORPHANED: Final = 128 + 1  # the shell's convention for SIGHUP
 _SHUTDOWN_WAIT_SECONDS: Final = 10
 _ALLOCATIONS_PER_COLLECTION: Final = 100_000
-ResultT = TypeVar("ResultT")
 
 
 class WorkerPool(ProcessPoolExecutor):
@@ -34,9 +33,9 @@ class WorkerPool(ProcessPoolExecutor):
             super().__init__(jobs, mp_context=get_context("spawn"), initializer=_init_worker)
         self._unrelated_children = set(active_children())
 
-    def submit(
+    def submit[ResultT](
         self, fn: Callable[..., ResultT], /, *args: object, **kwargs: object
-    ) -> "Future[ResultT]":
+    ) -> Future[ResultT]:
         """Submit a task with interrupts deferred, because this may start a worker."""
         # A new worker inherits this thread's signal mask.
         previous_mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})

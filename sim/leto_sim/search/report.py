@@ -5,13 +5,13 @@ shows whether the run is deterministic.
 """
 
 from pathlib import Path
-from typing import Final, Generic
+from typing import Final
 
 import attrs
 
 from leto_sim.reports.artifacts import write_artifact
 from leto_sim.reports.text import format_commands
-from leto_sim.search.interface import CaseT, Outcome, RunT, SimulatedTest
+from leto_sim.search.interface import Outcome, SimulatedTest
 from leto_sim.search.shrinking import Budget, Shrunk, shrink
 
 NOT_REPEATABLE: Final = (
@@ -21,14 +21,14 @@ NOT_REPEATABLE: Final = (
 
 
 @attrs.frozen
-class Report(Generic[CaseT, RunT]):
+class Report[CaseT, RunT]:
     """The text of a report, and the run that it describes."""
 
     text: str
     shown: Outcome[CaseT, RunT]
 
 
-def write_report(
+def write_report[CaseT, RunT](
     test: SimulatedTest[CaseT, RunT], shrunk: Shrunk[CaseT, RunT], path: Path | None
 ) -> Report[CaseT, RunT]:
     """Explain a shrunk failure, and write its page to `path` plus `.html` if a path is given."""
@@ -42,7 +42,7 @@ def write_report(
     return Report(describe_run(test, recorded, path, shrunk.summary), recorded)
 
 
-def describe_run(
+def describe_run[CaseT, RunT](
     test: SimulatedTest[CaseT, RunT],
     failed: Outcome[CaseT, RunT],
     path: Path | None,
@@ -57,7 +57,7 @@ def describe_run(
     return "\n".join([*test.explain(failed), *footer])
 
 
-def shrink_and_report(
+def shrink_and_report[CaseT, RunT](
     test: SimulatedTest[CaseT, RunT],
     failed: Outcome[CaseT, RunT],
     budget: Budget,
@@ -77,5 +77,7 @@ def shrink_and_report(
     return error
 
 
-def _identify(test: SimulatedTest[CaseT, RunT], outcome: Outcome[CaseT, RunT]) -> object:
+def _identify[CaseT, RunT](
+    test: SimulatedTest[CaseT, RunT], outcome: Outcome[CaseT, RunT]
+) -> object:
     return outcome.signature, test.fingerprint(outcome)

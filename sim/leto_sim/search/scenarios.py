@@ -8,7 +8,7 @@ original one, so the result is never a longer run, wherever the search is stoppe
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 import attrs
 
@@ -25,7 +25,6 @@ from leto_sim.world.scenario import AnyScenario
 
 OTHER_SEEDS: Final = tuple(range(1, 13))
 _SIZE_FIELDS: Final = ("level", "seed", "nodes", "events_max", "plan")
-ValueT = TypeVar("ValueT")
 
 
 @attrs.frozen
@@ -183,9 +182,9 @@ def _fields_with_defaults(value: object) -> Iterator[tuple[str, object, object]]
             yield field.name, getattr(value, field.name), default
 
 
-def _try_evolve(value: ValueT, **changes: object) -> ValueT | None:
+def _try_evolve[ValueT](value: ValueT, **changes: object) -> ValueT | None:
     """Return a copy with these changes, or None if validation rejects them."""
     try:
         return attrs.evolve(value, **changes)  # type: ignore[misc]  # always an attrs object
-    except (LetoError, ValueError):
+    except LetoError, ValueError:
         return None

@@ -7,16 +7,14 @@ again from there. It does not use Hypothesis, because each kind of test knows it
 import time
 from collections.abc import Callable, Iterator, Sequence
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import attrs
 
 from leto_sim.reports.text import pluralize
-from leto_sim.search.interface import CaseT, Outcome, RunT, ShrinkableTest
+from leto_sim.search.interface import Outcome, ShrinkableTest
 
 ATTEMPTS_MAX: Final = 100
-ItemT = TypeVar("ItemT")
-OtherT = TypeVar("OtherT")
 
 
 @attrs.frozen
@@ -28,7 +26,7 @@ class Budget:
 
 
 @attrs.frozen(kw_only=True)
-class Shrunk(Generic[CaseT, RunT]):
+class Shrunk[CaseT, RunT]:
     """The result of shrinking.
 
     Attributes:
@@ -45,7 +43,9 @@ class Shrunk(Generic[CaseT, RunT]):
     is_done: bool
     ended_by: BaseException | None = None
 
-    def with_smallest(self, smallest: Outcome[ItemT, OtherT]) -> "Shrunk[ItemT, OtherT]":
+    def with_smallest[ItemT, OtherT](
+        self, smallest: Outcome[ItemT, OtherT]
+    ) -> Shrunk[ItemT, OtherT]:
         """Return the same account of the search, for a report that shows another run."""
         return Shrunk(
             smallest=smallest,
@@ -75,7 +75,7 @@ class Shrunk(Generic[CaseT, RunT]):
         return f"{pluralize(self.attempts, 'attempt')}: {', '.join(parts)}"
 
 
-def shrink(
+def shrink[CaseT, RunT](
     test: ShrinkableTest[CaseT, RunT],
     failed: Outcome[CaseT, RunT],
     budget: Budget = Budget(),
@@ -118,7 +118,7 @@ def shrink(
     )
 
 
-def without_chunks(items: Sequence[ItemT]) -> Iterator[tuple[ItemT, ...]]:
+def without_chunks[ItemT](items: Sequence[ItemT]) -> Iterator[tuple[ItemT, ...]]:
     """Yield `items` without all of them, each half, each quarter, ..., and each single one.
 
     These are the candidates of delta debugging.

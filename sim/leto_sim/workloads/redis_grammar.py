@@ -56,7 +56,7 @@ _MEMORY_HOG_PROBABILITY: Final = 0.02
 class _Alternatives:
     """A choice in a command's syntax: `( a | b )`, or `( a | b )+` if it may repeat."""
 
-    options: tuple["_Terms", ...]
+    options: tuple[_Terms, ...]
     is_repeated: bool
 
 
@@ -206,7 +206,7 @@ class RequestGenerator:
             "sha_ro": lambda: sha1(_GET_SCRIPT).hexdigest().encode(),  # noqa: S324 - as above
             "library": lambda: LIBRARY,
             **{
-                name: lambda name=name: self.values_from_replies[name]  # type: ignore[misc]
+                name: lambda name=name: self.values_from_replies[name]
                 for name in self.values_from_replies
             },
         }

@@ -1,15 +1,12 @@
 """The faults of network links, shared by both simulation levels."""
 
 from collections.abc import Callable, Hashable, Iterable
-from typing import Generic, TypeVar
 
 from leto.raft.types import Micros
 from leto_sim.world.time import Scheduler
 
-EndT = TypeVar("EndT", bound=Hashable)
 
-
-class Links(Generic[EndT]):
+class Links[EndT: Hashable]:
     """The set of directed links that are cut, clogged or slow.
 
     `EndT` identifies an endpoint. A clogged link holds back its traffic until a given time.

@@ -6,7 +6,7 @@ swarm testing: each seed sets some settings to extremes, and enables only some f
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from random import Random
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, TypeAlias, cast
 
 import attrs
 
@@ -15,9 +15,6 @@ from leto.raft.config import KIB, MIB
 from leto.raft.types import Micros
 from leto_sim.world.time import MS
 
-SettingT = TypeVar("SettingT")
-ValueT = TypeVar("ValueT")
-AttrsT = TypeVar("AttrsT", bound=attrs.AttrsInstance)
 Choices: TypeAlias = Mapping[str, Sequence[object]]
 """The candidate values of each field, by field name."""
 
@@ -45,12 +42,14 @@ class AnyScenario:
         return {}
 
 
-def draw_fields(rng: Random, factory: Callable[..., ValueT], choices: Choices) -> ValueT:
+def draw_fields[ValueT](rng: Random, factory: Callable[..., ValueT], choices: Choices) -> ValueT:
     """Call `factory` with a randomly chosen value for each field in `choices`."""
     return factory(**{name: rng.choice(values) for name, values in choices.items()})
 
 
-def evolve_nested(value: AttrsT, changes: Mapping[str, object]) -> AttrsT:
+def evolve_nested[AttrsT: attrs.AttrsInstance](
+    value: AttrsT, changes: Mapping[str, object]
+) -> AttrsT:
     """Copy an attrs object with changed fields; a dict as a value changes a nested object."""
     fields: dict[str, object] = {
         name: evolve_nested(cast("attrs.AttrsInstance", getattr(value, name)), change)
@@ -65,7 +64,7 @@ def draw_config(rng: Random) -> Config:
     """Draw Raft settings, some at extremes that make otherwise rare situations frequent."""
     share_of_extremes = rng.choice((0.15, 0.5, 0.85))
 
-    def usual_or_extreme(usual: SettingT, *extremes: SettingT) -> SettingT:
+    def usual_or_extreme[SettingT](usual: SettingT, *extremes: SettingT) -> SettingT:
         return rng.choice(extremes) if rng.random() < share_of_extremes else usual
 
     heartbeat_us = usual_or_extreme(50, 20, 100) * MS

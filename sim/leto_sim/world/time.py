@@ -13,16 +13,13 @@ from numbers import Number
 from random import Random
 from traceback import walk_tb
 from types import FrameType
-from typing import Final, Generic, TypeVar, TypeVarTuple, cast
+from typing import Final, cast
 
 import attrs
 
 from leto.raft.types import Micros
 from leto_sim import time_limit
 from leto_sim.world.result import PropertyViolated, RunResult
-
-Arguments = TypeVarTuple("Arguments")
-EventT = TypeVar("EventT")
 
 MS: Final = 1_000
 SECOND: Final = 1_000 * MS
@@ -55,14 +52,14 @@ class Scheduler:
         self._next_sequence_number = count(1).__next__
         self.queue: list[tuple[Micros, int, Callable[..., None], tuple[object, ...]]] = []
 
-    def at(
+    def at[*Arguments](
         self, time_us: Micros, perform: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
         """Schedule `perform(*arguments)` for `time_us`, or for now if that time has passed."""
         run_at = max(self.now, time_us)
         heappush(self.queue, (run_at, self._next_sequence_number(), perform, arguments))
 
-    def after(
+    def after[*Arguments](
         self, delay_us: Micros, perform: Callable[[*Arguments], None], *arguments: *Arguments
     ) -> None:
         """Schedule `perform(*arguments)` for `delay_us` from now."""
@@ -91,7 +88,7 @@ class Clock:
     since: Micros = 0
 
     @classmethod
-    def draw(cls, rng: Random, drift: float) -> "Clock":
+    def draw(cls, rng: Random, drift: float) -> Clock:
         """Create a clock with a random offset, and a rate error of up to `drift / 2` either way."""
         deviation = int(rng.uniform(-drift / 2, drift / 2) * TRUE_RATE)
         return cls(rng.randrange(_CLOCK_OFFSET_MAX_US), TRUE_RATE + deviation)
@@ -111,7 +108,7 @@ class Clock:
         self.offset_us, self.since, self.rate = self.reading_at(now), now, rate
 
 
-class Processor(Generic[EventT]):
+class Processor[EventT]:
     """The event queue of a simulated process, which can be paused or slowed down.
 
     While `is_deferring` is true, callers must pass events to `defer` instead of handling them.

@@ -29,7 +29,7 @@ from leto_sim.systems.layers.sessions.object_types import (
     draw_value_type,
     is_record,
 )
-from tests.leto.replicated.test_type_hints import app, needs_type_statement
+from tests.leto.replicated.test_type_hints import app
 from tests.support.programs import EffectsLog, restored
 from tests.support.wrappers import WRAPPERS
 
@@ -207,7 +207,6 @@ def test_the_tag_of_a_path_is_the_same_in_all_versions_of_python():
     assert {"pathlib:PurePosixPath": "a"} == plain
 
 
-@needs_type_statement
 @pytest.mark.parametrize(
     "types, value",
     [

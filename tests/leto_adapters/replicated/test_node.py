@@ -87,7 +87,7 @@ async def insist(ask):
     while True:
         try:
             return await ask()
-        except (NotLeader, Refused):
+        except NotLeader, Refused:
             await asyncio.sleep(0.05)
 
 

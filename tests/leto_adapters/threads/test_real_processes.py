@@ -42,7 +42,7 @@ try:
         jobs.put("mail")
         with app.lead("interrupted", ttl_s=3600), jobs.job(ttl_s=3600):
             print("working", flush=True)
-            while True:  # Python 3.15 can begin a sleep although a signal is pending
+            while True:  # Python can begin a sleep although a signal is pending
                 time.sleep(0.1)
 except KeyboardInterrupt:
     with opened() as (app, jobs), app.lead("interrupted"), jobs.job() as job:
@@ -103,23 +103,6 @@ with opened() as (app, jobs):
     gave_up.set()
     with app.lock("stock"):
         print("the lock is free")
-"""
-INTERRUPTED_THREAD_CHECK = """
-def interrupt(frame, event, _):
-    if event == "c_return" and frame.f_code.co_name == "_wait_for_tstate_lock":
-        raise KeyboardInterrupt  # before Python 3.13, this marks a live thread as stopped
-
-with opened() as (app, jobs):
-    sys.setprofile(interrupt)
-    try:
-        jobs.put("mail")
-        with app.lock("interrupted"):
-            pass
-    except KeyboardInterrupt:
-        pass
-    sys.setprofile(None)
-    with jobs.job(timeout_s=30) as job:
-        print(job.item)
 """
 FORK = """
 with opened() as (app, jobs), (lock := app.lock("forked", ttl_s=2)):
@@ -235,11 +218,6 @@ def test_closing_ends_each_thread_and_hands_on_no_lease_that_is_in_use(running):
 def test_a_wait_that_an_alarm_has_ended_does_not_take_the_lock_later(running):
     with running(ALARM) as process:
         assert "the lock is free\n" == process.stdout.read()
-
-
-def test_an_interrupt_does_not_make_a_program_pass_for_a_forked_child(running):
-    with running(INTERRUPTED_THREAD_CHECK) as process:
-        assert "mail\n" == process.stdout.read()
 
 
 @pytest.mark.parametrize("running", ["client"], indirect=True)

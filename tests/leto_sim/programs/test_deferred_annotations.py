@@ -1,6 +1,4 @@
-"""Since Python 3.14, an annotation may have a name that only type checkers import."""
-
-import sys
+"""An annotation may have a name that only type checkers import."""
 
 import pytest
 
@@ -20,7 +18,6 @@ def test_typed(w: HostWorld, tmp_path: Path) -> None:
 
 
 @pytest.mark.extended
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="earlier versions evaluate annotations")
 def test_a_simulated_test_does_not_evaluate_its_annotations(pytester):
     pytester.makepyfile(TYPED)
 

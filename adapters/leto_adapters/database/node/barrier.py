@@ -32,7 +32,7 @@ def pass_barrier(directory: Path, timeout_s: float) -> NodeState:
     while True:
         try:
             reply_type, payload = _request(directory, max(deadline - time.monotonic(), _RETRY_S))
-        except (FileNotFoundError, ConnectionError):
+        except FileNotFoundError, ConnectionError:
             reason = _explain_absence(directory)
         except OSError as error:
             raise Unavailable(f"its node does not answer ({error})") from None

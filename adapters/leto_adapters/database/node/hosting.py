@@ -33,7 +33,7 @@ class Host:
     settings: NodeSettings
     node: ProcessClient | NodeThread
 
-    def __init__(self, settings: NodeSettings, hosts: "Hosts") -> None:
+    def __init__(self, settings: NodeSettings, hosts: Hosts) -> None:
         self.directory = settings.directory
         self._hosts = hosts
         self._store_name = ""

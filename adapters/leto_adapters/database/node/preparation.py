@@ -62,7 +62,7 @@ def _file_to_import(settings: NodeSettings) -> Path | None:
 def _load_code(settings: NodeSettings) -> None:
     for name in _LOADED_ON_DEMAND:
         import_module(name)
-    Random("")  # newer Pythons import a hash function for the first seed that is text
+    Random("")  # Python imports a hash function for the first seed that is text
     if settings.http is not None:
         import_module("leto_adapters.http")
     if settings.archive is not None:

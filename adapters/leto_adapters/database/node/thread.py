@@ -36,7 +36,7 @@ class NodeThread:
     @property
     def is_started(self) -> bool:
         """True if the thread runs."""
-        return self._thread is not None and is_running(self._thread)
+        return self._thread is not None and self._thread.is_alive()
 
     def start(self, *, delay_s: float = 0) -> None:
         """Start the thread unless it runs. It waits `delay_s`, or until the next such call."""
@@ -83,15 +83,6 @@ class NodeThread:
         while not self._is_wanted and loop.time() < start_at:  # noqa: ASYNC110 - set by a thread
             await asyncio.sleep(_POLL_INTERVAL_S)
         await self._runner.run_forever()
-
-
-def is_running(thread: threading.Thread) -> bool:
-    """Return whether a thread has been started, and has not ended.
-
-    `Thread.is_alive` would not do: before Python 3.13, an interrupt within it marks a live thread
-    as stopped.
-    """
-    return thread in threading.enumerate()
 
 
 def _run_task(task: asyncio.Task[None]) -> None:

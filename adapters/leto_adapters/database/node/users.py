@@ -38,7 +38,7 @@ class UserKey(NamedTuple):
         """The name of the file that such processes lock."""
         return f"{_USER_PREFIX}{self.has_address:d}-{self.release}-{self.settings}"
 
-    def is_wanted_by(self, users: list["UserKey"]) -> bool:
+    def is_wanted_by(self, users: list[UserKey]) -> bool:
         """Return whether a node of this kind should run for these users."""
         if any(user.has_address for user in users):
             return self.has_address and self in users  # without one, it could replicate nothing
@@ -149,7 +149,7 @@ class UserMonitor:
     def _list_files(self) -> list[str]:
         try:
             return os.listdir(self._folder)  # noqa: PTH208 - `Path.glob` is slow, and nodes poll
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
+        except FileNotFoundError, NotADirectoryError, PermissionError:
             return []
 
     def _find_node_lock(self) -> int | None:

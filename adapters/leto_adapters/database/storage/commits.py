@@ -63,7 +63,7 @@ class CommitPart:
 
     def with_content(
         self, new_id: bytes, size_bytes: int, pages: Mapping[int, bytes]
-    ) -> "CommitPart":
+    ) -> CommitPart:
         """Return another change of the same base. `attrs.evolve` is too slow for each commit."""
         return CommitPart(
             base_number=self.base_number,
@@ -90,7 +90,7 @@ class CommitPart:
         return header + zlib.compress(pages, _compression_level(pages) if compresses else 0)
 
     @classmethod
-    def decode(cls, command: bytes) -> "CommitPart":
+    def decode(cls, command: bytes) -> CommitPart:
         """Decode a command of the log.
 
         Raises:

@@ -64,7 +64,7 @@ class DecodedCall:
     options: dict[str, Any] = attrs.Factory(dict)
 
     @classmethod
-    def of(cls, command: bytes) -> "DecodedCall":
+    def of(cls, command: bytes) -> DecodedCall:
         """Decode a command."""
         return cls(*from_bytes(command))
 
@@ -184,7 +184,7 @@ def _plain_values_by_name(sql: str, parameters: Mapping[object, object]) -> dict
         if isinstance(name, str) and "\0" not in name:  # no statement can refer to any other
             try:
                 values[name] = _plain_value(repr(name), value)
-            except (sqlite3.ProgrammingError, OverflowError, UnicodeEncodeError):
+            except sqlite3.ProgrammingError, OverflowError, UnicodeEncodeError:
                 if re.search(rf"[:@$?]{re.escape(name)}(?![\w$])", sql):
                     raise
     return values

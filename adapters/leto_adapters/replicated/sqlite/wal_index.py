@@ -82,4 +82,4 @@ def _clear_through(vfs: Vfs, database: Path) -> int:
         code = methods.map_index(file, 0, _REGION_BYTES, 0, region)  # without extending it
         if region.value:  # otherwise no connection was open, so SQLite has emptied the index
             ctypes.memset(region.value + _CLEARED.start, 0, len(_CLEARED))
-    return code
+    return int(code)

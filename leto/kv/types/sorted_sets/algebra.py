@@ -169,13 +169,13 @@ class _Operation:
         """The total number of members in all inputs."""
         return sum([len(source.value) for source in self.inputs])
 
-    def result_count_max(self, combine: "_Combine") -> int:
+    def result_count_max(self, combine: _Combine) -> int:
         """Return the largest number of members that the result of `combine` can have."""
         if combine is _union:
             return self.entry_count
         return len((self.inputs_by_size() if combine is _intersect else self.inputs)[0].value)
 
-    def count_examined(self, combine: "_Combine") -> int:
+    def count_examined(self, combine: _Combine) -> int:
         """Return how many members `combine` reads or looks up."""
         return min(len(self.inputs) * self.result_count_max(combine), self.entry_count)
 
@@ -323,7 +323,7 @@ def zintercard(
     smallest, *others = operation.inputs_by_size()
     limit, input_count = operation.limit, len(operation.inputs)
 
-    def count_common() -> "Steps[Reply]":
+    def count_common() -> Steps[Reply]:
         common_count = 0
         for entries in examine_in_chunks(keyspace, smallest.entries(), limit, input_count):
             common_count += len(_intersect_entries(operation, smallest, others, entries))

@@ -187,7 +187,7 @@ def xautoclaim(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply |
     stream = keyspace.get_for_update(key, Stream)
     reserve_entries_reply(keyspace, stream, min(count, pending_count))
 
-    def claim_in_steps() -> "Steps[Reply]":
+    def claim_in_steps() -> Steps[Reply]:
         group = stream.writable_group(group_name)
         stream.touch_consumer(group, consumer, stamp_ms)
         reply = yield from _claim_from(stream, group, claim, first_id, count)
@@ -244,7 +244,7 @@ def xnack(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incr
     stream = keyspace.get_for_update(key, Stream)
     group = stream.writable_group(group_name)
 
-    def release_all() -> "Steps[Reply]":
+    def release_all() -> Steps[Reply]:
         released_count = 0
         for done_count, stream_id in enumerate(release.ids, 1):
             released_count += release.release(stream, group, stream_id)

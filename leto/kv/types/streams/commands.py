@@ -121,7 +121,7 @@ def xadd(keyspace: Keyspace, arguments: Request, stamp_ms: int) -> Reply | Incre
 
 
 def _finish_xadd_in_steps(
-    keyspace: Keyspace, key: bytes, stream: Stream, options: "_Options"
+    keyspace: Keyspace, key: bytes, stream: Stream, options: _Options
 ) -> Steps[Reply]:
     """Trim a stream by DELREF or ACKED, save it, and return the id of the entry just added."""
     yield from options.trim_in_steps(keyspace, stream)
@@ -193,7 +193,7 @@ def xtrim(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
     key = arguments[1]
     stream = keyspace.get_for_update(key, Stream)
 
-    def trim_and_save() -> "Steps[Reply]":
+    def trim_and_save() -> Steps[Reply]:
         if options.examines_entries:
             trimmed_count = yield from options.trim_in_steps(keyspace, stream)
         else:

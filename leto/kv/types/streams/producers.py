@@ -96,7 +96,7 @@ class Producers:
         """The number of remembered ids, over all producers."""
         return sum(map(len, self.ids_by_producer.values()))
 
-    def copy(self) -> "Producers":
+    def copy(self) -> Producers:
         """Return an independent copy."""
         entries = OrderedDict([(name, ids.copy()) for name, ids in self.ids_by_producer.items()])
         return attrs.evolve(self, ids_by_producer=entries)

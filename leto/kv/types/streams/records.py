@@ -190,7 +190,7 @@ class Records:
             self._replace_block(block_index, records[:record_index] + records[record_index + 1 :])
         return record
 
-    def pop_first(self, count: int) -> "Records":
+    def pop_first(self, count: int) -> Records:
         """Remove the first `count` records, or all if there are fewer, and return them."""
         full_blocks = 0  # blocks that are removed completely
         remaining = count
@@ -211,7 +211,7 @@ class Records:
         self.size_bytes -= popped.size_bytes
         return popped
 
-    def copy(self) -> "Records":
+    def copy(self) -> Records:
         """Return an independent copy."""
         copy = Records()
         copy.blocks, copy.count, copy.size_bytes = self.blocks.copy(), self.count, self.size_bytes

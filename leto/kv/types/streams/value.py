@@ -49,7 +49,7 @@ class Delivery(NamedTuple):
     consumer: bytes
 
     @classmethod
-    def make_released(cls, stream_id: StreamId, stamp_ms: int, delivery_count: int) -> "Delivery":
+    def make_released(cls, stream_id: StreamId, stamp_ms: int, delivery_count: int) -> Delivery:
         """Create the delivery for an entry that XNACK released at `stamp_ms`."""
         return cls(stream_id, _RELEASED_MS + stamp_ms, delivery_count, b"")
 
@@ -69,7 +69,7 @@ class Delivery(NamedTuple):
         return max(self.time_ms, 0)
 
     @classmethod
-    def decode(cls, record: bytes) -> "Delivery":
+    def decode(cls, record: bytes) -> Delivery:
         """Decode a record from a group's pending entries list."""
         stream_id, time_ms, delivery_count = _DELIVERY.unpack_from(record)
         return cls(stream_id, time_ms, delivery_count, record[_DELIVERY.size :])
@@ -138,7 +138,7 @@ class ConsumerGroup:
             self.consumers.set(name, consumer)
         return consumer
 
-    def copy(self, generation: int) -> "ConsumerGroup":
+    def copy(self, generation: int) -> ConsumerGroup:
         """Return a copy-on-write copy for a stream of this generation."""
         self.consumer_generation += 1
         return ConsumerGroup(
@@ -219,7 +219,7 @@ class Stream(Collection):
         self.max_deleted_id = max(self.max_deleted_id, stream_id)
         return True
 
-    def pop_first(self, count: int) -> "Stream":
+    def pop_first(self, count: int) -> Stream:
         """Remove the first `count` entries, and return them as a stream to be freed in batches.
 
         That stream inherits `generation`, the copy-on-write version that shows whether a snapshot

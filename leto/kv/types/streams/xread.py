@@ -73,7 +73,7 @@ def xread(keyspace: Keyspace, arguments: Request, _stamp_ms: int) -> Reply | Inc
         small_replies = [(key, tuple(map(entry_reply, prefix))) for key, prefix, _ in results]
         return MapReply(tuple(small_replies), is_nested=True)
 
-    def reply_in_steps() -> "Steps[Reply]":
+    def reply_in_steps() -> Steps[Reply]:
         replies: list[tuple[Reply, Reply]] = []
         for key, prefix, rest in results:
             records = map(entry_reply, chain(prefix, rest))

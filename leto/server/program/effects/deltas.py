@@ -57,7 +57,7 @@ class Bases:
         self.size_bytes += len(content) - len(self.by_name.get(name, b""))
         self.by_name[name] = content
 
-    def copy(self) -> "Bases":
+    def copy(self) -> Bases:
         """Return a copy that later deltas do not change."""
         return attrs.evolve(self, by_name=self.by_name.copy())
 

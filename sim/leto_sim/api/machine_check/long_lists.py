@@ -6,9 +6,7 @@ subset of the commands (swarm testing), so that the state can grow without comma
 
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
-from typing import Final, TypeVar
-
-CommandT = TypeVar("CommandT")
+from typing import Final
 
 EXAMPLES_PER_LONG_LIST: Final = 25
 COMMANDS_AFTER_RESTORE: Final = 4  # keeps the time of a trial linear in the length of its list
@@ -17,7 +15,9 @@ _SUBSET_COMMANDS_MAX: Final = 10
 _SHRINK_ATTEMPTS_MAX: Final = 300
 
 
-def draw_long_lists(commands: Sequence[CommandT], count: int) -> Iterator[Sequence[CommandT]]:
+def draw_long_lists[CommandT](
+    commands: Sequence[CommandT], count: int
+) -> Iterator[Sequence[CommandT]]:
     """Yield `count` long lists of `commands`. The same arguments always give the same lists."""
     rng = Random(0)
     for number in range(count):
@@ -26,7 +26,7 @@ def draw_long_lists(commands: Sequence[CommandT], count: int) -> Iterator[Sequen
         yield rng.choices(choices, k=_LENGTHS[number % len(_LENGTHS)])
 
 
-def shrink_long_list(
+def shrink_long_list[CommandT](
     commands: Sequence[CommandT], reveals_failure: Callable[[Sequence[CommandT]], bool]
 ) -> None:
     """Remove ever smaller slices from a failing list, for as long as it still fails.

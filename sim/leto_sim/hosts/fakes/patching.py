@@ -38,7 +38,7 @@ class _Binding:
         is_item = isinstance(self.owner, dict | list)
         try:
             current = self.owner[self.key] if is_item else getattr(self.owner, self.key)
-        except (AttributeError, LookupError):
+        except AttributeError, LookupError:
             return
         if current is not expected:
             return  # other code has rebound it
@@ -116,7 +116,7 @@ def _find_bindings(replacements: Mapping[int, Replacement]) -> Iterator[_Binding
             items: Any = [("cell_contents", referrer.cell_contents)]
         elif isinstance(referrer, list):
             items = enumerate(referrer)
-        else:  # since Python 3.13, the referrer may be the object and not its dict
+        else:  # the referrer may be the object and not its dict
             items = (
                 referrer if isinstance(referrer, dict) else getattr(referrer, "__dict__", {})
             ).items()

@@ -52,12 +52,10 @@ def _responsible_frame() -> FrameType | None:
 with suppress(ImportError):  # Python can be built without it
     import_module("_sqlite3")
 _SIMULATED_METHODS: Final[dict[str, dict[str, Function]]] = {
-    "Connection": {
-        **dict.fromkeys((*_EXECUTE, "__exit__", "commit"), _run_statement),
-        "backup": _back_up,
-    },
+    "Connection": dict.fromkeys((*_EXECUTE, "__exit__", "commit"), _run_statement),
     "Cursor": dict.fromkeys(_EXECUTE, _run_statement),
 }
+_SIMULATED_METHODS["Connection"]["backup"] = _back_up
 FAKES: Final[list[Fake]] = []
 METHODS: Final = [
     fake_method(getattr(sys.modules["_sqlite3"], class_name), name, simulated)

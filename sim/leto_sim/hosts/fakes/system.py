@@ -14,7 +14,6 @@ import uuid
 from collections.abc import Generator
 from contextlib import contextmanager
 from functools import partial
-from traceback import walk_stack
 from typing import Any, Final
 
 from leto_sim.hosts.current import CURRENT
@@ -161,16 +160,7 @@ def simulated_uuids() -> Generator[None]:
         uuid_globals.update(originals)
 
 
-def _set_tracer(_process: Process, real: Function, tracer: object) -> None:
-    """Implement `sys.settrace`. Python 3.12 crashes if a frame wants opcodes without a tracer."""
-    if tracer is None:
-        for frame, _ in walk_stack(sys._getframe()):  # noqa: SLF001 - documented
-            frame.f_trace_opcodes = False
-    real(tracer)
-
-
 FAKES: Final = [
-    *wrappers_of(sys, {"settrace": _set_tracer} if sys.version_info[:2] == (3, 12) else {}),
     Fake(
         random.seed, lambda _process, *seed, **options: vars(random)["_inst"].seed(*seed, **options)
     ),

@@ -114,7 +114,7 @@ class _ModuleState:
         elif _package_of(cls) == self._package or cls.__module__ in _STATEFUL_STDLIB_MODULES:
             try:
                 attributes = object.__getattribute__(value, "__dict__")
-            except (AttributeError, RuntimeError):  # it has slots, or is an unbound proxy
+            except AttributeError, RuntimeError:  # it has slots, or is an unbound proxy
                 return
             if type(attributes) is dict:
                 self._add_dict(path, attributes, depth)

@@ -41,17 +41,17 @@ INPUT_ENDED: Final = 0x2000
 class TrafficObserver:
     """An observer of what processes send and receive, which may also inject faults."""
 
-    def on_send(self, table: "SocketTable", end: ConnectionEnd, data: bytes) -> None:
+    def on_send(self, table: SocketTable, end: ConnectionEnd, data: bytes) -> None:
         """Observe data before it is sent on a connection."""
 
-    def on_event(self, table: "SocketTable", event: world.ServerEvent) -> bool:  # noqa: ARG002
+    def on_event(self, table: SocketTable, event: world.ServerEvent) -> bool:  # noqa: ARG002
         """Observe a network event on a connection; return whether to deliver it."""
         return True
 
     def on_datagram_sent(self, number: int, source: str, target: str, data: bytes) -> None:
         """Observe a datagram between two IP addresses. `number` identifies it."""
 
-    def on_datagram_arrived(self, number: int, table: "SocketTable", data: bytes) -> None:
+    def on_datagram_arrived(self, number: int, table: SocketTable, data: bytes) -> None:
         """Observe the arrival of a datagram, or of a duplicate."""
 
 
@@ -106,14 +106,14 @@ class SocketTable(Sockets):
         self.numbers = count(FIRST_DESCRIPTOR)  # of descriptors and connection attempts
         self.ephemeral_ports = count(_FIRST_EPHEMERAL_PORT)
 
-    def open(self, endpoint: "Endpoint") -> int:
+    def open(self, endpoint: Endpoint) -> int:
         """Return a new descriptor for a socket."""
         descriptor = next(self.numbers)
         self.endpoints[descriptor] = endpoint
         endpoint.descriptor_count += 1
         return descriptor
 
-    def find(self, descriptor: int) -> "Endpoint":
+    def find(self, descriptor: int) -> Endpoint:
         """Return the socket of a descriptor, or raise `EBADF`."""
         if descriptor not in self.endpoints:
             raise os_error(errno.EBADF)
@@ -233,7 +233,7 @@ class Endpoint:
     def listen(self) -> None:
         raise os_error(errno.EOPNOTSUPP)
 
-    def accept(self) -> "tuple[Endpoint, object]":
+    def accept(self) -> tuple[Endpoint, object]:
         """Return the socket and the peer's address of the oldest incoming connection."""
         raise os_error(errno.EOPNOTSUPP)
 

@@ -13,7 +13,7 @@ import struct
 import weakref
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from leto_sim.hosts.buffers import bytes_view
 from leto_sim.hosts.errors import Killed, os_error
@@ -31,8 +31,6 @@ from leto_sim.hosts.network.udp import UdpEndpoint
 from leto_sim.hosts.network.unix import UnixDatagramEndpoint, UnixStreamEndpoint
 from leto_sim.hosts.threads import current_thread
 
-ResultT = TypeVar("ResultT")
-
 _TYPE_MASK: Final = 0xF  # the other bits are flags such as SOCK_CLOEXEC
 _NONBLOCKING_TYPE: Final = getattr(socket, "SOCK_NONBLOCK", 0)
 _DONT_WAIT: Final = int(getattr(socket, "MSG_DONTWAIT", 0))
@@ -45,7 +43,7 @@ _ENDPOINT_CLASSES: Final[dict[tuple[int, int], type[Endpoint]]] = {
     for cls in (UnixDatagramEndpoint, UnixStreamEndpoint, TcpEndpoint, UdpEndpoint)
 }
 
-SOCKETS: Final[dict[int, "SimulatedSocket"]] = {}
+SOCKETS: Final[dict[int, SimulatedSocket]] = {}
 """The simulated state of each `socket.socket` object of a program, by the object's ID."""
 
 
@@ -289,7 +287,9 @@ class SimulatedSocket:
     def _never_waits(self) -> bool:
         return self.timeout == 0 or (self.timeout is None and self._endpoint.is_nonblocking)
 
-    def call(self, event: int, flags: int, operation: Callable[[Endpoint], ResultT]) -> ResultT:
+    def call[ResultT](
+        self, event: int, flags: int, operation: Callable[[Endpoint], ResultT]
+    ) -> ResultT:
         """Call `operation`. While it would block, wait for `event` and call it again."""
         if flags & _OUT_OF_BAND:
             self.table.process.reject("MSG_OOB, which is TCP's urgent data")

@@ -73,7 +73,7 @@ class TcpEndpoint(Endpoint):
         self._timer_id = 0  # lets an outdated keepalive timer be ignored
 
     @classmethod
-    def after_reset(cls, table: SocketTable) -> "TcpEndpoint":
+    def after_reset(cls, table: SocketTable) -> TcpEndpoint:
         """Return a socket whose connection has just been reset."""
         endpoint = cls(table)
         endpoint._fail(errno.ECONNRESET)

@@ -17,14 +17,12 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Final, NamedTuple, TypeAlias, TypeVar
+from typing import Final, NamedTuple, TypeAlias
 
 import attrs
 
 from leto_sim.hosts.storage.real_files import full_access, make_socket_file, read_file, remove_tree
 from leto_sim.systems.servers.disk import SECTOR_BYTES
-
-ResultT = TypeVar("ResultT")
 
 _UNDO_RECORDS_MAX: Final = 16
 
@@ -56,12 +54,12 @@ class Inode:
     content: bytes = b""
     times_ns: tuple[int, int] = (0, 0)  # of access and modification, while there is no path
     durable_content: bytearray = attrs.Factory(bytearray)
-    durable_names: Mapping[str, "Inode"] = attrs.Factory(dict)
+    durable_names: Mapping[str, Inode] = attrs.Factory(dict)
     syncs_in_progress: int = 0
     opener: str = ""
     dropped_sectors: dict[int, bytes] = attrs.Factory(dict)
     content_undo: deque[_Overwritten] = attrs.Factory(lambda: deque(maxlen=_UNDO_RECORDS_MAX))
-    names_undo: deque[Mapping[str, "Inode | None"]] = attrs.Factory(
+    names_undo: deque[Mapping[str, Inode | None]] = attrs.Factory(
         lambda: deque(maxlen=_UNDO_RECORDS_MAX)
     )
 
@@ -93,7 +91,7 @@ class Inode:
             image[offset : offset + len(data)] = data
         return bytes(image)
 
-    def names_before(self, current: Mapping[str, "Inode"], change_count: int) -> dict[str, "Inode"]:
+    def names_before(self, current: Mapping[str, Inode], change_count: int) -> dict[str, Inode]:
         """Return the directory's entries before its last `change_count` recorded changes."""
         names: dict[str, Inode | None] = dict(current)
         for previous in islice(reversed(self.names_undo), change_count):
@@ -179,7 +177,7 @@ class InodeTable:
             return None
         try:
             status = self._with_access(lambda: os.lstat(path))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return None
         return status if status.st_ino == inode.number else None
 
@@ -273,7 +271,7 @@ class InodeTable:
             self.release_deleted([inode])
         return inode.path
 
-    def _with_access(self, operation: Callable[[], ResultT]) -> ResultT:
+    def _with_access[ResultT](self, operation: Callable[[], ResultT]) -> ResultT:
         """Do an operation; repeat it with full access if a program's `chmod` has prevented it."""
         try:
             return operation()

@@ -20,7 +20,7 @@ class RecordLock:
     end: int
     is_exclusive: bool = False
 
-    def overlaps(self, other: "RecordLock") -> bool:
+    def overlaps(self, other: RecordLock) -> bool:
         return self.inode == other.inode and self.start < other.end and other.start < self.end
 
 

@@ -49,7 +49,7 @@ class ShownRun(Protocol):
 
 def build_document(
     recording: Recording, result: RunResult, current_run: ShownRun, command: str = ""
-) -> Mapping[str, "Json"]:
+) -> "Mapping[str, Json]":
     """Build the JSON document for a recorded run. `command` is the command that replays it.
 
     `lanes` has each moment's column, `steps` its protocol decisions, and `standings` each change of
@@ -120,7 +120,7 @@ def _strip_node_name(text: str, node_names: Sequence[str]) -> str:
     return rest if first_word in node_names or first_word == _WORLD_EVENT_PREFIX else text
 
 
-def _encode_messages(recording: Recording, columns: Mapping[str, int]) -> Iterator["Json"]:
+def _encode_messages(recording: Recording, columns: Mapping[str, int]) -> "Iterator[Json]":
     """Yield the messages between nodes, as the page's JSON stores them.
 
     Each is [source column, target column, text, sent at, arrivals], where an arrival is (arrived
@@ -144,7 +144,7 @@ def _encode_messages(recording: Recording, columns: Mapping[str, int]) -> Iterat
 
 def _encode_operations(
     recording: Recording, operations: Iterable[ClientOperation]
-) -> Iterator["Json"]:
+) -> "Iterator[Json]":
     """Yield the clients' operations, as the page's JSON stores them.
 
     Each is [client, text, result, first moment, last moment, 1 if still pending].
@@ -182,7 +182,7 @@ SCRIPT_NAMES: Final = (  # concatenated into one scope; each uses the earlier on
 _RESOURCES: Final = files("leto_sim.reports.view")
 
 
-def render_page(document: Mapping[str, "Json"]) -> str:
+def render_page(document: "Mapping[str, Json]") -> str:
     """Return a self-contained HTML page with the styles, the scripts and the document."""
     document_json = json.dumps(document, separators=(",", ":"), ensure_ascii=False)
     # Client bytes that are not UTF-8 appear as lone surrogates; write them as JSON escapes.

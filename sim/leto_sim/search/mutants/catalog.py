@@ -9,14 +9,13 @@ import tomllib
 from collections.abc import Iterator
 from importlib.machinery import EXTENSION_SUFFIXES
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import attrs
 import cattrs
 from cattrs.errors import ClassValidationError
 
 SETTINGS = "settings.toml"
-ValueT = TypeVar("ValueT")
 
 # All files share it, because it generates code for each class that it meets.
 _CONVERTER: Final = cattrs.Converter(forbid_extra_keys=True)
@@ -161,7 +160,7 @@ def read_catalog(folder: Path) -> MutantCatalog:
     return MutantCatalog(root=root, settings=settings, mutants=tuple(mutants))
 
 
-def _read_toml(file: Path, cls: type[ValueT]) -> ValueT:
+def _read_toml[ValueT](file: Path, cls: type[ValueT]) -> ValueT:
     """Read a TOML file as an instance of `cls`, or raise `MutantError`."""
     try:
         return _CONVERTER.structure(tomllib.loads(file.read_text(encoding="utf-8")), cls)

@@ -16,7 +16,7 @@ from contextlib import redirect_stdout, suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 MARKER: Final = "__mutated__"
 """The built-in identity function that mutated code calls to show that it has run."""
@@ -34,8 +34,6 @@ _PATHS_CHANGED_BY: Final = {
 }
 """For each audit event that can destroy a file: how many of its first arguments are paths."""
 
-ValueT = TypeVar("ValueT")
-
 
 def main(job_json: str) -> None:
     """Run a `seed_search.SearchJob`, and print its `SearchResult`."""
@@ -48,7 +46,7 @@ def main(job_json: str) -> None:
         sys.addaudithook(partial(_reject_changes_outside, job["within"]))
     is_reached = False
 
-    def mark_reached(value: ValueT) -> ValueT:
+    def mark_reached[ValueT](value: ValueT) -> ValueT:
         nonlocal is_reached
         is_reached = True
         return value

@@ -31,7 +31,7 @@ class DiskSpeed:
         """Return the duration of one sync, given random integers."""
         return self.sync_least_us + exponential_us(self.sync_tail_us, roll[0])
 
-    def with_tail_capped(self, tail_max_us: Micros) -> "DiskSpeed":
+    def with_tail_capped(self, tail_max_us: Micros) -> DiskSpeed:
         return attrs.evolve(self, sync_tail_us=min(self.sync_tail_us, tail_max_us))
 
 

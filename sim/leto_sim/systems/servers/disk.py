@@ -141,7 +141,7 @@ class SimulatedDirectory:
         self.capacity_bytes: int | None = None  # of its file system; None if there is no limit
         self._is_dirty = False  # a failed sync clears this, and any change sets it again
 
-    def copy(self) -> "SimulatedDirectory":
+    def copy(self) -> SimulatedDirectory:
         """Return an independent copy, with the same unsynced changes."""
         # This is many times as fast as `deepcopy`.
         copied: SimulatedDirectory = pickle.loads(pickle.dumps(self))  # noqa: S301 - its own bytes

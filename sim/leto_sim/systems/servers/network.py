@@ -98,8 +98,8 @@ class Sockets:
 class Pipe:
     """One direction of a connection."""
 
-    source: "ConnectionEnd"
-    target: "ConnectionEnd"
+    source: ConnectionEnd
+    target: ConnectionEnd
     link: Link
     link_rng: _LinkRng
     last_arrival: Micros
@@ -131,7 +131,7 @@ class ConnectionEnd:
         self.sockets.ends[self.connection] = self
 
     @property
-    def peer(self) -> "ConnectionEnd":
+    def peer(self) -> ConnectionEnd:
         """The other end of the connection."""
         return self.outgoing.target
 

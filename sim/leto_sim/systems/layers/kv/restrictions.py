@@ -116,7 +116,7 @@ class LeaderSpace:
     is_known_to_sender: bool = False
 
     @classmethod
-    def draw(cls, rng: Random) -> "LeaderSpace":
+    def draw(cls, rng: Random) -> LeaderSpace:
         """Return plenty of space, full memory, a full disk, or memory that is nearly full."""
         tiny = Headroom(rng.choice((0, 200, 1_000)), rng.choice((100, 1_000, 1 << 20)))
         full = cls(rng.choice((OUT_OF_MEMORY, _DISK_FULL)), is_known_to_sender=rng.random() < 1 / 2)

@@ -6,8 +6,9 @@ once, and is never saved or restored.
 """
 
 from abc import abstractmethod
+from collections.abc import Mapping, Sequence
 from random import Random
-from typing import Final
+from typing import ClassVar, Final
 
 import attrs
 
@@ -48,7 +49,7 @@ class SessionClients(Walk):
     """The clients and the model of their sessions. A subclass supplies the state machine."""
 
     step_counts = (20, 60, 150)
-    limit_choices = {  # noqa: RUF012 - never changed
+    limit_choices: ClassVar[Mapping[str, Sequence[int | None]]] = {
         "COMMANDS_IN_FLIGHT_MAX": (None, 2),
         "SWEPT_SESSIONS_MAX": (None, 1),
     }

@@ -53,7 +53,7 @@ class _Overload:
 
     began_at: Micros
     success_count: int = 0
-    unknown: list["_Request"] = attrs.field(factory=list["_Request"])  # also of other writes
+    unknown: list[_Request] = attrs.field(factory=list["_Request"])  # also of other writes
 
 
 @attrs.define(eq=False)

@@ -68,7 +68,7 @@ class ClientCall:
     show_replies: Callable[[str], None] | None = None  # set in a traced run, once it is sent
     replies: list[Reply] = attrs.field(factory=list[Reply])
 
-    def followed_by(self, action: Callable[[], None]) -> "ClientCall":
+    def followed_by(self, action: Callable[[], None]) -> ClientCall:
         """Return this call, changed so that it runs `action` after judging its replies."""
         judge = self.on_replies
 

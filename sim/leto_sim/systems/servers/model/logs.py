@@ -55,7 +55,7 @@ class LogReplay:
         for entry in inherited:
             self.append(entry)
 
-    def fork(self, split_index: Index) -> "LogReplay":
+    def fork(self, split_index: Index) -> LogReplay:
         """Return the log of a new shard, which is this one up to the split entry."""
         log = LogReplay(self.entries[:split_index])
         log.positions = self.positions[:split_index]

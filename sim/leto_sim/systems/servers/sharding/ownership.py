@@ -32,11 +32,11 @@ class Shard:
     name: str
     checker_set: Checkers
     # For each ancestor shard, the last index that this shard's log shares with it.
-    last_shared_indexes: Mapping["Shard", Index] = attrs.field(factory=dict["Shard", Index])
+    last_shared_indexes: Mapping[Shard, Index] = attrs.field(factory=dict["Shard", Index])
     first_entries: tuple[Entry, ...] = ()  # the entries that follow the split entry
     checked_index: Index = 0  # replies up to this index have been checked
 
-    def log_includes(self, shard: "Shard", index: Index) -> bool:
+    def log_includes(self, shard: Shard, index: Index) -> bool:
         """Return whether the entry at `index` of `shard`'s log is part of this shard's log."""
         return shard is self or index <= self.last_shared_indexes.get(shard, 0)
 
