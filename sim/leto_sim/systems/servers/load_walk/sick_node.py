@@ -150,7 +150,7 @@ class SickNodeWalk(Walk):
 
     def _compare(self, rng: Random, victim: ServerMachine) -> None:
         """Measure the clients' rates with `victim` sick and with it dead, and then heal it."""
-        system = self.system
+        system, was_leader = self.system, victim.is_leader
         self._victim, self._busy_from = victim, self.scheduler.now + sum(_PERIODS_US)
         self._sick_sync_us = self._sync_us * rng.choice((3, 5, 10))
         self._clients = BusyClients(system, rng, self._think_max_us)
@@ -173,8 +173,10 @@ class SickNodeWalk(Walk):
         self._sicken(rng, sicknesses, _WARM_UP_US + self._measured_us)
         leaders = system.leaders()
         system.run_for(_WARM_UP_US)
-        # A victim that leads now, or wins an election that is still under way, counts as leader.
-        is_leading = victim in (leaders or system.leaders())
+        # A victim counts as leader if it leads now, or wins an election that is still under way. So
+        # does a former leader that has no successor yet.
+        leaders = leaders or system.leaders()
+        is_leading = victim in leaders if leaders else was_leader
         is_excused = is_leading and not _ONLY_MEASURED_AT_LEADER.isdisjoint(sicknesses)
         with_sick = self._clients.measure(self._measured_us)
         with_dead = self._measure_without_victim()
