@@ -67,6 +67,9 @@ class Worker:
         """Return the jobs that this worker would not run soon after a crash of Redis either."""
         return set()
 
+    def note_outage(self):
+        """Be called while no majority runs."""
+
     def assert_works(self):
         """Assert that the worker does a new job, and that no earlier one is lost."""
         self.add_jobs(1)
@@ -80,6 +83,8 @@ class Worker:
 
 
 class Celery(Worker):
+    popped_in_doubt = ()
+
     def command(self):
         return [sys.executable, "outage_workers.py", "celery", self.name]
 
@@ -88,12 +93,18 @@ class Celery(Worker):
             for path in paths:
                 app.send_task("create_file", [path], queue=self.name, connection=connection)
 
+    def note_outage(self):
+        """Remember the next job of the queue, because a pop may be waiting for its reply."""
+        interrupted = self.interrupted_jobs()
+        self.popped_in_doubt += tuple(path for path in self.jobs if path not in interrupted)[:1]
+
     def interrupted_jobs(self):
-        """Return the jobs that the worker has received.
+        """Return the jobs that the worker has received, or was popping when an outage began.
 
         It repeats them after the visibility timeout, or loses one if it could not store it.
         """
-        return {path for path in self.jobs if Path(f"{path}.delivered").exists()}
+        received = {path for path in self.jobs if Path(f"{path}.delivered").exists()}
+        return received.union(self.popped_in_doubt)
 
 
 class CeleryForShards(Celery):
@@ -191,6 +202,8 @@ def test_workers_survive_outages_and_lose_no_job(nodes, place, tmp_path):
             time.sleep(0.5)
             with outage(nodes[:2], url):
                 time.sleep(outage_s)
+                for worker in busy:
+                    worker.note_outage()
 
             for worker in busy + idle:
                 worker.assert_works()
