@@ -44,7 +44,7 @@ def _on_error_logged(process: Process, real: Function, *arguments: Any, **option
 def _set_exception(process: Process, real: Function, future: Future[Any], exception: Any) -> None:
     """Remember the exception of an executor's job, until the program asks for the outcome."""
     if exception is not None and not process.has_ended:
-        process.unread_errors[id(future)] = exception
+        process.unread_errors[future] = exception
     real(future, exception)
 
 
@@ -54,7 +54,7 @@ def _read_outcome(
     try:
         return real(future, *arguments, **options)
     finally:
-        process.unread_errors.pop(id(future), None)
+        process.unread_errors.pop(future, None)
 
 
 def _on_thread_error(previous: Callable[[Any], object], arguments: Any) -> None:
@@ -92,4 +92,5 @@ METHODS: Final = [
     fake_method(Future, "set_exception", _set_exception),
     fake_method(Future, "result", _read_outcome),
     fake_method(Future, "exception", _read_outcome),
+    fake_method(Future, "_get_snapshot", _read_outcome),  # asyncio reads an outcome with this
 ]
