@@ -32,8 +32,8 @@ def run(
     if (bubblewrap := shutil.which("bwrap")) is None:
         raise SystemExit(f"{_REFUSAL}, which needs Linux and bwrap (Debian: bubblewrap)")
     # These stay visible even if they lie below /tmp.
-    needed = {Path.cwd(), Path(sys.prefix), Path(sys.base_prefix), Path(__file__).parents[2]}
-    needed.update(folder.resolve() for folder in readable)
+    installed = Path(sys.prefix), Path(sys.base_prefix), Path(__file__).parents[2]
+    needed = {folder.resolve() for folder in (Path.cwd(), *installed, *readable)}
     with TemporaryDirectory(prefix="leto-sandbox-") as temporary:
         options = [
             *("--unshare-all", "--cap-drop", "ALL", "--die-with-parent", "--new-session"),
