@@ -300,7 +300,7 @@ def application(_environment, start_response):
 
 
 @pytest.mark.parametrize(
-    "flags", ["", "--master --threads 2", "--master --py-call-osafterfork --max-requests 9"]
+    "flags", ["", "--master --threads 2", "--master --py-call-uwsgi-fork-hooks --max-requests 9"]
 )
 def test_workers_of_uwsgi_inherit_a_connection_and_log_for_the_node(tmp_path, flags):
     def insert(_):
