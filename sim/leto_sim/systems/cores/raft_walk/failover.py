@@ -35,8 +35,10 @@ def check_failover(system: CoreSystem, rng: Random) -> None:
     if len(ranks) > 1 or len(configuration.members) != _VOTERS or configuration.lease_us:
         return
     slow, ready = rng.sample([process for process in processes if process is not leader], 2)
+    link = leader.status.node_id, ready.status.node_id
     victim = [host.name for host in nemesis.machines].index(slow.name)
-    stall_us = _STALL_TIMEOUTS * cluster.scenario.config.election_timeout_max_us
+    config = cluster.scenario.config
+    stall_us = _STALL_TIMEOUTS * config.election_timeout_max_us
     nemesis.log_and_inject(faults.StallMachine(victim, stall_us))
     system.await_progress()
     system.run_until(
@@ -46,10 +48,14 @@ def check_failover(system: CoreSystem, rng: Random) -> None:
         ),
         "the followers do not learn of a commit",
     )
+    # The notice of a crash arrives after the last message, which an earlier fault may have delayed.
+    notice_at = cluster.network.last_arrival_at(link)
+    is_noticed_late = notice_at - system.scheduler.now > config.election_timeout_min_us // 2
     if cluster.leader is leader:
         nemesis.log_and_inject(faults.Kill(faults.LEADER, stall_us))
         system.run_until(lambda: cluster.leader is not None, "no node is elected")
-        if cluster.leader is slow and slow.status.last_applied < ready.status.last_applied:
+        is_slow_elected = cluster.leader is slow and not is_noticed_late
+        if is_slow_elected and slow.status.last_applied < ready.status.last_applied:
             explanation = f"{slow.name} is elected with committed entries to apply, although {ready.name} has applied all of them"
             raise PropertyViolated(READY_NODE_ELECTED, explanation, node=slow.name)
     nemesis.heal_all()

@@ -5,6 +5,7 @@ import attrs
 from leto.raft import Config
 from leto.raft.configuration import AddMember, ChangeRole, MemberRole
 from leto.raft.events import ChangeRequested
+from leto_sim.levels import level_named, run_seed
 from leto_sim.runs.system_under_test import REGISTERS
 from leto_sim.systems.cores.cluster import make_member
 from leto_sim.systems.cores.process import ignore_outcome
@@ -36,3 +37,11 @@ def test_the_walk_draws_every_field_of_the_config():
     drawn = {name for name, choices in RaftWalk.limit_choices.items() if len(set(choices)) > 1}
 
     assert set() == {f"raft.{field.name}" for field in attrs.fields(Config)} - drawn
+
+
+def test_a_node_that_learns_of_a_crash_late_need_not_win_the_election():
+    """A message from an earlier fault delays the end of the ready node's connection."""
+    assert (
+        run_seed(level_named("raft-walk"), 33428519, nodes=None, events_max=10_000).violation
+        is None
+    )
