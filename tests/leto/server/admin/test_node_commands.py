@@ -83,6 +83,34 @@ def test_monitoring_tools_get_their_answers(world, command, reply):
     assert reply == client.execute(command)
 
 
+def test_a_snapshot_is_in_progress_until_it_is_durable(world):
+    machine = world.founded()
+    client = world.client(machine)
+    client.execute("SET a b")
+    saved_at = client.execute("LASTSAVE")
+    machine.holds_disk = True
+    client.execute("BGSAVE")
+    machine.finish_disk_job()  # writes the only chunk; the next job syncs the file
+    world.run(2_000)
+
+    during = client.execute("INFO persistence").split()
+    assert b"snapshot_last_index:0" in during
+    assert b"rdb_bgsave_in_progress:1" in during
+    assert b"aof_rewrite_in_progress:1" in during
+    assert b"rdb_current_bgsave_time_sec:2" in during
+    assert ErrorReply("ERR Background save already in progress") == client.execute("BGSAVE")
+    assert saved_at == client.execute("LASTSAVE")
+
+    machine.release_disk()
+
+    after = client.execute("INFO persistence").split()
+    assert b"rdb_changes_since_last_save:0" in after
+    assert b"rdb_bgsave_in_progress:0" in after
+    assert b"rdb_current_bgsave_time_sec:-1" in after
+    assert b"rdb_last_bgsave_time_sec:2" in after
+    assert saved_at + 2 == client.execute("LASTSAVE")
+
+
 def test_clients_of_every_node_hear_what_happens_to_keys_there(world):
     leader, follower, _ = world.cluster()
     hearer = world.client(follower)
