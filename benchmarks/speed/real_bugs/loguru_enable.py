@@ -1,5 +1,6 @@
 """A module is disabled while it logs, and stays enabled."""
 
+import setuptools  # noqa: F401 - provides distutils, which these releases import
 from loguru import logger
 
 from leto_sim import check_class

@@ -1,5 +1,6 @@
 """A message is written to a handler that another thread has stopped."""
 
+import setuptools  # noqa: F401 - provides distutils, which these releases import
 from loguru import logger
 
 from leto_sim import check_class

@@ -1,8 +1,12 @@
 """If two threads load a relationship for the first time, one of them finds it empty."""
 
+from sqlite3 import dbapi2
+
 import sqlalchemy as sa
 from sqlalchemy.ext.declarative import declarative_base
 from sqlalchemy.orm import Session, relationship
+
+dbapi2.version_info = (2, 6, 0)  # these releases read it, and Python 3.14 has removed it
 
 
 class Program:
