@@ -111,6 +111,23 @@ def test_a_snapshot_is_in_progress_until_it_is_durable(world):
     assert saved_at + 2 == client.execute("LASTSAVE")
 
 
+@pytest.mark.xfail(
+    reason="an `INFO` in the same pipeline as `BGSAVE` shows no snapshot in progress yet; send it"
+    " after the reply",
+    raises=AssertionError,
+    strict=True,
+)
+def test_a_snapshot_is_in_progress_for_the_rest_of_its_pipeline(world):
+    machine = world.founded()
+    client = world.client(machine)
+    client.execute("SET a b")
+    machine.holds_disk = True
+
+    client.send("BGSAVE", "INFO persistence")
+
+    assert b"rdb_bgsave_in_progress:1" in client.received()[-1].split()
+
+
 def test_clients_of_every_node_hear_what_happens_to_keys_there(world):
     leader, follower, _ = world.cluster()
     hearer = world.client(follower)
