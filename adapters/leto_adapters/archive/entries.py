@@ -255,20 +255,25 @@ class EntryArchiver:
     # --- blocking methods, for threads -----------------------------------------------
 
     def _finish_check(self, folder: Folder) -> None:
+        """Make `folder` the node's own, before it receives any entry or backup."""
+        data_directory = self._disk.data_directory
         self._disk.create_folder(folder)  # first, since a new folder records a divergence
-        origin.finish_check(self._disk.data_directory)
+        origin.finish_check(data_directory)
+        if origin.read_last_folder(data_directory) != folder:
+            self._update_record(folder)  # while the last folder still names its predecessor
+            origin.write_last_folder(data_directory, folder)
 
     def _open_writer(self, folder: Folder) -> LogWriter:
         """Create the folder if necessary, make its record current, and return a new writer."""
-        data_directory = self._disk.data_directory
         self._disk.create_folder(folder)
+        self._update_record(folder)
+        return LogWriter(folder)
+
+    def _update_record(self, folder: Folder) -> None:
         stored_record = folder.read_record()
         record = self._with_current_settings(folder, stored_record)
         if record != stored_record:
             folder.write_record(record, is_durable=True)
-        if origin.read_last_folder(data_directory) != folder:
-            origin.write_last_folder(data_directory, folder)
-        return LogWriter(folder)
 
     def _with_current_settings(self, folder: Folder, record: FolderRecord | None) -> FolderRecord:
         """Return `record`, or a new record if that is None, with the node's retention period."""

@@ -22,8 +22,7 @@ class LogWriter:
     """
 
     def __init__(self, folder: Folder) -> None:
-        """Create the folder if necessary, and find out where its log ends."""
-        folder.create()
+        """Find out where the folder's log ends. Raise `OSError` if the folder has vanished."""
         # A process that was killed may not have synced what this one will build on.
         for log in folder.read_catalog().logs[-1:]:
             sync_file(folder.path / log.file_name)

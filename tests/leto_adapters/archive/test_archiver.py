@@ -6,6 +6,7 @@ import os
 import random
 import shutil
 import threading
+import time
 from contextlib import asynccontextmanager, closing
 
 import attrs
@@ -217,7 +218,14 @@ async def test_damage_is_reported_and_followed_by_a_backup(
         await until(lambda: status.archive_damage is None)
 
 
-async def test_a_vanished_archive_is_reported_even_after_a_restart(node, tmp_path):
+async def test_a_vanished_archive_is_reported_even_after_a_restart(node, tmp_path, monkeypatch):
+    write_last_folder = origin.write_last_folder
+
+    def write_slowly(*arguments):
+        time.sleep(0.3)  # long enough for a backup, which must not overtake it
+        write_last_folder(*arguments)
+
+    monkeypatch.setattr(origin, "write_last_folder", write_slowly)
     async with node() as (client, status):
         await until(lambda: status.last_backup_at_ms)
         (tmp_path / "archive").rename(tmp_path / "unmounted")

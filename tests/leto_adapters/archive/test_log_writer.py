@@ -1,4 +1,4 @@
-"""What the writer of an archive's log files leaves on the disk after a crash."""
+"""What the writer of an archive's log files leaves on the disk after a crash or an unmount."""
 
 from pathlib import Path
 
@@ -20,7 +20,9 @@ def append(*indexes):
         Batch((Entry(EntryId(1, index), Command(b"x" * 900)),), correction_ms=index // 3)
         for index in indexes
     ]
-    LogWriter(Folder.for_node(Path("archive"), "id1", 1, 1)).append(batches)
+    folder = Folder.for_node(Path("archive"), "id1", 1, 1)
+    folder.create()
+    LogWriter(folder).append(batches)
 
 
 def read_files():
@@ -47,3 +49,10 @@ def test_a_crash_at_any_point_leaves_no_damage_and_no_gap(cuts_power, seeds):
             assert [1, 2, 3, 4, 5] == [entry.id.index for entry in entries]
 
     test()
+
+
+def test_a_folder_that_has_vanished_is_not_created_again(tmp_path):
+    with pytest.raises(FileNotFoundError):
+        LogWriter(Folder.for_node(tmp_path / "archive", "id1", 1, 1))
+
+    assert [] == list(tmp_path.iterdir())

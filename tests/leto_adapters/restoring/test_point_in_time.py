@@ -50,6 +50,7 @@ def archive(tmp_path):
 
 def fill(archive, node_id=1, cluster_id=7, backups=(1, 6), missing=()):
     folder = Folder.for_node(archive, f"node/{node_id}", cluster_id, node_id)
+    folder.create()
     writer = LogWriter(folder)
     for entry in ENTRIES:
         writer.append([] if entry.id.index in missing else [Batch((entry,), 0)])
@@ -195,6 +196,7 @@ def test_a_truncated_file_is_a_loss_if_the_record_shows_it(archive, restored_cou
 @pytest.mark.parametrize("kept_bytes", [None, 0, 40])
 def test_check_tells_a_lost_file_from_a_gap(archive, capsys, kept_bytes):
     folder = Folder.for_node(archive, "a", 7, 1)
+    folder.create()
     for entry in ENTRIES[:3] + ENTRIES[4:]:
         LogWriter(folder).append([Batch((entry,), 0)])
     back_up(folder, 1)
@@ -369,6 +371,7 @@ def fill_large_files(archive, monkeypatch, jump_ms=0):
     """Archive the entries 2 to 4 in one file, each other one in its own, and two backups."""
     monkeypatch.setattr(archived_logs, "_LARGE_FILE_BYTES", 1)
     folder = Folder.for_node(archive, "a", 7, 1)
+    folder.create()
     for entries in (ENTRIES[:1], ENTRIES[1:4], ENTRIES[4:5], ENTRIES[5:]):
         LogWriter(folder).append([Batch((e,), jump_ms * (e.id.index == 3)) for e in entries])
     return folder, [back_up(folder, index) for index in (1, 4)]
