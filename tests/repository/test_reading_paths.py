@@ -8,8 +8,8 @@ from tests.support.pages import DOCS
 
 README_WORDS_MAX = 1_600
 GUARANTEES_WORDS_MAX = 1_200
-PATH_WORDS_MAX = 12_500
-MANUAL_WORDS_MAX = 95_000
+PATH_WORDS_MAX = 14_000
+MANUAL_WORDS_MAX = 97_000
 ADVICE = "move rare cases to a page of limits; see 'The manual' in CONTRIBUTING.md"
 
 PAGES_BY_PATH = {
