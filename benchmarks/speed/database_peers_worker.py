@@ -87,7 +87,9 @@ def _write(target: str, row: int | None, seconds: float, pipe) -> None:
 
 def writes(targets: list[str], workload: str, seconds: float) -> tuple[float, int]:
     """Run one writer for each target; return the commits per second, and the number of commits."""
-    import_module("psycopg" if _is_postgres(targets[0]) else "leto_adapters.replicated.lifecycle")
+    import_module(
+        "psycopg" if _is_postgres(targets[0]) else "leto_adapters.replicated.hosting.lifecycle"
+    )
     forks, pipes = multiprocessing.get_context("fork"), []
     for number, target in enumerate(targets):
         rows = {"inserts": None, "one row": 1, "own rows": 1 + number * _ROWS_BETWEEN_WRITERS}

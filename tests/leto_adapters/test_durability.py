@@ -18,7 +18,7 @@ from leto_adapters.archive import origin
 from leto_adapters.archive.folders import RECORD_FILE, Folder
 from leto_adapters.archive.log_writer import LogWriter
 from leto_adapters.recovery import swap
-from leto_adapters.replicated.machine_directory import MachineDirectory
+from leto_adapters.replicated.disk.directory import MachineDirectory
 from leto_adapters.runtime import disk
 from leto_adapters.runtime.directory import LOCK_FILE, create_durably
 from leto_adapters.stored_files.atomic import replace_file

@@ -26,7 +26,8 @@ from leto_adapters.database.node.hosting import Hosts
 from leto_adapters.database.node.settings import NodeSettings
 from leto_adapters.database.storage.machine import PageMachine
 from leto_adapters.node_options import DEFAULTS, VALUE_TYPES, NodeKeywords, ValueType
-from leto_adapters.replicated import lifecycle, replicate, replicate_blocking
+from leto_adapters.replicated import replicate, replicate_blocking
+from leto_adapters.replicated.hosting import lifecycle
 from leto_adapters.startup.options import FLAGS
 from tests.support.certificates import files_in
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from leto.replicated import Call
-from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.calls.caller import Caller
 from leto_adapters.replicated.change_feed import ChangeFeed
 from leto_adapters.replicated.node import ReplicatedNode
 

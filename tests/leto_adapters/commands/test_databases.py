@@ -7,7 +7,7 @@ import pytest
 
 from leto_adapters.commands.databases import check_machine
 from leto_adapters.errors import Failed
-from leto_adapters.replicated.machine_directory import MachineDirectory
+from leto_adapters.replicated.disk.directory import MachineDirectory
 
 pytestmark = pytest.mark.extended
 

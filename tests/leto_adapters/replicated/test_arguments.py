@@ -8,7 +8,7 @@ import pytest
 
 from leto.raft import Config
 from leto.server.settings import DEFAULT_RAFT_CONFIG
-from leto_adapters.replicated.arguments import DISK_RAFT_CONFIG, _build_raft_config
+from leto_adapters.replicated.hosting.arguments import DISK_RAFT_CONFIG, _build_raft_config
 from tests.support.machines import Adder
 
 

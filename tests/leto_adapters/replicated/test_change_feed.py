@@ -18,10 +18,10 @@ from leto_adapters.replicated import (
     NodeStopped,
     Refused,
     command,
-    log_time,
     replicate,
     replicate_blocking,
 )
+from leto_adapters.replicated.calls import log_time
 from leto_adapters.replicated.sqlite import Sqlite
 from tests.support.real_nodes import free_ports
 

@@ -6,7 +6,8 @@ from contextlib import suppress
 
 import pytest
 
-from leto_adapters.replicated import Machine, NodeStopped, NotDone, command, log_time, replicate
+from leto_adapters.replicated import Machine, NodeStopped, NotDone, command, replicate
+from leto_adapters.replicated.calls import log_time
 from leto_sim import SimulatedCluster
 from leto_sim.hosts import HostWorld
 from tests.support.real_nodes import free_ports

@@ -16,7 +16,7 @@ from leto_adapters.database.node.protocol import (
     encode_frame,
     receive_reply,
 )
-from leto_adapters.replicated.socket_paths import socket_path
+from leto_adapters.database.node.socket_paths import socket_path
 
 _GRACE_S: Final = 2.0  # for the node's own reply to a request that has timed out
 _RETRY_S: Final = 0.1

@@ -29,7 +29,7 @@ from leto.levels import DISK_MACHINE_LEVEL
 from leto.server.program import NodeStopped, NotDone
 from leto.server.world import LogLevel
 from leto_adapters import logs
-from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.calls.caller import Caller
 from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.replicated.sqlite.calls import COMPARE, VOTE, quote_name
 from leto_adapters.replicated.sqlite.integrity import find_corruption, is_corruption

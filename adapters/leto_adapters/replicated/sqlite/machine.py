@@ -22,7 +22,7 @@ from typing import Final
 
 from leto.server.world import LogLevel
 from leto_adapters import logs
-from leto_adapters.replicated.hooks import MachineHooks
+from leto_adapters.replicated.disk.hooks import MachineHooks
 from leto_adapters.replicated.sqlite.calls import COMPARE, NO_RESULT, VOTE, DecodedCall
 from leto_adapters.replicated.sqlite.comparison import Comparison, digest_database
 from leto_adapters.replicated.sqlite.failed_syncs import rewrite_unsynced

@@ -147,7 +147,7 @@ async def test_an_archive_is_replayed_even_if_the_first_start_fails(options, tmp
         await db.execute(INSERT, ["only in the log"])
     assert 0 == restore.main([str(archive), "-id", "b", "-raftdir", str(tmp_path / "b")])
     with monkeypatch.context() as patch, pytest.raises((NodeStopped, OSError)):  # noqa: PT012
-        patch.setattr("leto_adapters.replicated.disk_adapter.DiskAdapter.commit", fail)
+        patch.setattr("leto_adapters.replicated.disk.adapter.DiskAdapter.commit", fail)
         async with replicate(Sqlite(), **options["b"]) as db:
             await db.query("select 1")
 

@@ -20,8 +20,8 @@ from leto.server.world import LogLevel, Port, Stop
 from leto_adapters import logs
 from leto_adapters.assembly import AssembledNode
 from leto_adapters.network.listening import listen_as
-from leto_adapters.replicated.arguments import NodePlan
-from leto_adapters.replicated.disk_adapter import DataDamaged, DiskAdapter
+from leto_adapters.replicated.disk.adapter import DataDamaged, DiskAdapter
+from leto_adapters.replicated.hosting.arguments import NodePlan
 from leto_adapters.runtime.clock import monotonic_us
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.runtime.driver import Runtime

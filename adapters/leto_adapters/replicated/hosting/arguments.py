@@ -39,7 +39,7 @@ from leto_adapters.node_options import (
     VALUE_TYPES,
     NodeOptions,
 )
-from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.disk.machine import DiskMachine
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject, is_replicated
 from leto_adapters.startup.option_values import FILE_PREFIX, WrongOption, load_secrets
 from leto_adapters.version import running_version

@@ -24,20 +24,17 @@ from leto.server.settings import DataOrigin, Settings
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto.wal.frames import segment_number
 from leto_adapters import logs
-from leto_adapters.replicated.arguments import NodePlan
-from leto_adapters.replicated.caller import Caller, check_renames
-from leto_adapters.replicated.disk_adapter import DiskAdapter
-from leto_adapters.replicated.disk_machine import DiskMachine
+from leto_adapters.replicated.calls.caller import Caller, check_renames
+from leto_adapters.replicated.calls.handle import cancel_when_stopped, stopped_error
+from leto_adapters.replicated.disk.adapter import DiskAdapter
+from leto_adapters.replicated.disk.hooks import MachineHooks
+from leto_adapters.replicated.disk.machine import DiskMachine
 from leto_adapters.replicated.disk_node import BytesCodec, DiskNode
-from leto_adapters.replicated.hooks import MachineHooks
+from leto_adapters.replicated.hosting.arguments import NodePlan
+from leto_adapters.replicated.hosting.runner import ServerRunner
 from leto_adapters.replicated.machine import Machine, attach_caller
-from leto_adapters.replicated.node import (
-    ReplicatedNode,
-    cancel_when_stopped,
-    stopped_error,
-)
+from leto_adapters.replicated.node import ReplicatedNode
 from leto_adapters.replicated.objects import DiskObject, ReplicatedObject
-from leto_adapters.replicated.runner import ServerRunner
 from leto_adapters.runtime.directory import DataDirectory, DirectoryInUse
 
 _CATCH_UP_TIMEOUT_S: Final = 5.0  # after this, the block of a machine on disk starts anyway
@@ -93,9 +90,11 @@ async def run_node(
                     if run_task.done():
                         raise stopped_error(run_task)
                     check_renames(machine_wrapper)
-                    caller.log_time.update(runner)
+                    caller.log_time.update(runner.server)
                     resources.callback(
-                        asyncio.create_task(caller.log_time.keep_updating(runner)).cancel
+                        asyncio.create_task(
+                            caller.log_time.keep_updating(lambda: runner.server)
+                        ).cancel
                     )
                 if caller is not None:
                     await prepare_log(node, caller, catching_up)

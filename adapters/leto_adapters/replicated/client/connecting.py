@@ -19,9 +19,9 @@ from leto.server.program.field_copy import FieldCopy, Watch
 from leto.server.wording import KEYWORD_WORDING
 from leto_adapters.forks import descriptor_of, keep_from_children
 from leto_adapters.network.certificates import Tls
-from leto_adapters.replicated.caller import Caller
+from leto_adapters.replicated.calls.caller import Caller
+from leto_adapters.replicated.client.remote_node import RemoteNode
 from leto_adapters.replicated.machine import Machine, attach_caller
-from leto_adapters.replicated.remote_node import RemoteNode
 from leto_adapters.startup.option_values import load_secrets
 
 type StartNode = Callable[[Machine], AbstractAsyncContextManager[Machine]]

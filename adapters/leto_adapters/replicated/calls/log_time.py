@@ -6,13 +6,14 @@ thread and every worker process can read.
 """
 
 import asyncio
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from leto.server.program.session_machine import SessionMachine
 from leto_adapters.runtime.clock import monotonic_us, read_both
 
 if TYPE_CHECKING:
-    from leto_adapters.replicated.runner import ServerRunner
+    from leto.server.server import Server
 
 _UPDATE_INTERVAL_S: Final = 1.0  # as often as the leader pings
 
@@ -42,14 +43,14 @@ class LogTimeEstimator:
         """Take the time from the node that serves this client."""
         self.offset_us = offset_us
 
-    def update(self, runner: "ServerRunner") -> None:
+    def update(self, server: "Server") -> None:
         """Take the time from this process's node, if that has a leader. Call this in its thread."""
-        status = runner.server.status
+        status = server.status
         if status.leader_address is not None:
             self.offset_us = status.log_clock.unix_time_us() - status.turn.now
 
-    async def keep_updating(self, runner: "ServerRunner") -> None:
+    async def keep_updating(self, current_server: Callable[[], "Server"]) -> None:
         """Call `update` regularly, until this is cancelled."""
         while True:
             await asyncio.sleep(_UPDATE_INTERVAL_S)
-            self.update(runner)
+            self.update(current_server())

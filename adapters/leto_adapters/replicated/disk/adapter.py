@@ -44,10 +44,10 @@ from leto.server.settings import DataOrigin, InitialData
 from leto.server.wording import KEYWORD_WORDING, Wording
 from leto.sessions import registered, reply_of
 from leto.wire import ClusterId
-from leto_adapters.replicated.background_thread import BackgroundThread
-from leto_adapters.replicated.disk_machine import DiskMachine
-from leto_adapters.replicated.hooks import MachineHooks
-from leto_adapters.replicated.machine_directory import RESTORED_FILE, MachineDirectory
+from leto_adapters.replicated.disk.background_thread import BackgroundThread
+from leto_adapters.replicated.disk.directory import RESTORED_FILE, MachineDirectory
+from leto_adapters.replicated.disk.hooks import MachineHooks
+from leto_adapters.replicated.disk.machine import DiskMachine
 from leto_adapters.runtime.directory import DirectoryUnusable
 from leto_adapters.runtime.disk import close_deleted_file, sync_descriptor
 
