@@ -4,6 +4,7 @@ import pytest
 
 from leto.resp import OK, Simple, encode_requests
 from leto.server import WriteMode
+from leto.server.keys.leader_proxy import USERS_OUTDATED
 from leto.server.log import errors
 from leto.server.world import DiskSpaceMeasured, Transmit
 
@@ -37,7 +38,7 @@ def test_reads_go_on_and_writes_that_add_data_are_refused_at_once(world, machine
     told = ask(world, client, "GET a", "SET b c", "PING", "CONFIG GET maxmemory")
 
     refused = FULL if forwards else errors.not_leader("127.0.0.1:1379")
-    assert [errors.USERS_CHANGED, refused, Simple("PONG"), (b"maxmemory", b"0")] == told
+    assert [USERS_OUTDATED, refused, Simple("PONG"), (b"maxmemory", b"0")] == told
 
 
 def test_what_a_client_reads_is_current_and_in_its_order(world, machines):
