@@ -21,7 +21,7 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 _EXTENSION_SOURCE = "adapters/leto_adapters/sqlite_api.c"
 _EXTENSION_NAME = "sqlite-api.so"
-_MYPYC_REQUIREMENTS = ["attrs", "mypy==2.4.1", "pybind11", "setuptools"]
+_MYPYC_REQUIREMENTS = ["attrs", "mypy==2.5.0", "pybind11", "setuptools"]
 
 
 def _uses_mypyc() -> bool:
