@@ -83,6 +83,8 @@ def plan_unknown_members(plan: Plan, shards: Sequence[Shard], observations: Obse
     addresses = find_unknown_addresses(shards, observations)
     if any(isinstance(step, Rebuild | Connect) for step in plan.steps):
         return _exclude(addresses, observations) + _stop_empty_nodes(plan, shards, observations)
+    # The last step starts the nodes at silent addresses without their files. While a member does
+    # not answer, it may be restarting behind one of those addresses, and must keep its files.
     if plan.needs or not all(_is_ready_for_nodes(shard, observations) for shard in shards):
         return Plan(problems=tuple([observations.silent[address] for address in addresses]))
     waits = [
@@ -135,10 +137,7 @@ def _exclude(addresses: Sequence[str], observations: Observations) -> Plan:
 
 
 def _is_ready_for_nodes(shard: Shard, observations: Observations) -> bool:
-    """Return whether a shard has a leader, and all nodes that have joined it answer.
-
-    A silent address may be another one of a member that is restarting, whose files must stay.
-    """
+    """Return whether a shard has a leader that serves its slots, and all its members answer."""
     leader = observations.leader_of(shard.shard_id)
     members = [node for node in shard.nodes if node.role]
     return (

@@ -106,15 +106,23 @@ class SwitchPoints:
             self._stop_thread(_stack(frame))
 
     def on_system_call(self, point: Point) -> None:
-        """Handle a library's lock, system call or statement. Own code has a point there anyway."""
+        """Offer a lock, a system call or a SQL statement as a place to switch to the other call.
+
+        Only those inside libraries count. In the user's code and in the checked class's package,
+        each instruction is such a place already.
+        """
         rank = Rank.STATEMENT if point.kind is PointKind.STATEMENT else Rank.SYSTEM_CALL
-        if not self._looks_for(rank) or point.thread.import_depth or point.is_inside_c:
+        cannot_switch = point.thread.import_depth or point.is_inside_c
+        if cannot_switch or not self._looks_for(rank):
             return
         stack = _stack(sys._getframe())  # noqa: SLF001 - documented
         if not stack or self._is_own(stack[0]) or package_of(stack[0]) in _WORKER_PACKAGES:
             return
+        # The same line of a library is another place for each line of the user's that leads to it.
         frames = stack[0], *filter(self._is_own, stack)
-        if self._visit(rank, (point.thread.number, point.name, *map(_position, frames))):
+        place = point.thread.number, point.name, *map(_position, frames)
+        is_wanted = self._visit(rank, place)
+        if is_wanted:
             self._stop_thread(stack)
 
     def stops_task(self, task: asyncio.Task[Any]) -> bool:
