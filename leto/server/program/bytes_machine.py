@@ -35,6 +35,8 @@ class ObjectMachine(ProgramMachine):
             Otherwise the exception propagates and stops the node.
     """
 
+    summary = "a machine of bytes"
+
     def __init__(self, machine: StateMachine, *, undoes_errors: bool = True) -> None:
         """Wrap `machine`, starting at command level 1, which every release can apply."""
         super().__init__(command_level=1)

@@ -6,7 +6,7 @@ Problems with the data directory or the cluster are found later.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 from os import PathLike, fspath
 from pathlib import Path
@@ -18,7 +18,7 @@ from leto.raft import Config
 from leto.raft.config import MIB, with_defaults
 from leto.raft.configuration import MemberRole
 from leto.replicated import Machine
-from leto.server.addresses import Address, parse_address
+from leto.server.addresses import Address
 from leto.server.admin.condition import Condition, Severity
 from leto.server.admin.embedder import Embedder
 from leto.server.host.protection import Protection
@@ -28,20 +28,25 @@ from leto.server.settings import (
     Settings,
     is_valid_name,
 )
-from leto.server.wording import KEYWORD_WORDING, Wording
+from leto.server.wording import Wording
 from leto_adapters.archive.settings import parse_archive
-from leto_adapters.network.certificates import Tls, TlsUnusable, files_in_folder
 from leto_adapters.network.secret_keys import check_python_has_keys
 from leto_adapters.node_options import (
-    ADDRESS,
-    DIRECTORY,
-    FILE,
     VALUE_TYPES,
     NodeOptions,
 )
+from leto_adapters.replicated.checks import (
+    check_new,
+    check_secret,
+    check_timeouts,
+    invalid_argument,
+    load_tls,
+    parse_address_argument,
+    parse_join,
+)
 from leto_adapters.replicated.disk.machine import DiskMachine
-from leto_adapters.replicated.objects import DiskObject, ReplicatedObject, is_replicated
-from leto_adapters.startup.option_values import FILE_PREFIX, WrongOption, load_secrets
+from leto_adapters.replicated.objects import DiskObject
+from leto_adapters.startup.option_values import WrongOption, load_secrets
 from leto_adapters.version import running_version
 lazy from leto_adapters.assembly import Services
 
@@ -96,15 +101,15 @@ def plan_node(
     wording = embedder.wording
     _check_machine(machine)
     _check_options(options, wording)
-    _check_timeouts(patience_s, timeout_s)
+    check_timeouts(patience_s, timeout_s)
     is_on_disk = isinstance(machine, DiskObject | DiskMachine)
     if not isinstance(name, str) or not is_valid_name(name):
         expected = "a short name that no other node has, such as 'a'"
-        raise _invalid_argument("name", name, expected, wording)
+        raise invalid_argument("name", name, expected, wording)
     if not isinstance(directory, str | PathLike) or not str(directory):
-        raise _invalid_argument("directory", directory, "the path of the node's data", wording)
+        raise invalid_argument("directory", directory, "the path of the node's data", wording)
     listen_address, advertised_address = _parse_own_addresses(address, options.advertise, wording)
-    join_addresses = _parse_join(join, wording)
+    join_addresses = parse_join(join, wording)
     if options.initial is not None:
         _check_initial(join_addresses, is_on_disk=is_on_disk)
     try:
@@ -145,40 +150,13 @@ def plan_node(
     )
 
 
-def check_client(
-    machine: object,
-    addresses: object,
-    tls: Tls | str | PathLike[str] | None,
-    patience_s: object,
-    timeout_s: object,
-) -> tuple[list[str], Tls | None]:
-    """Validate the arguments of `connect`, and return its addresses and its certificates."""
-    if not isinstance(machine, Machine):
-        raise _invalid_argument("machine", machine, "a subclass of Machine")
-    _check_machine(machine)
-    _check_timeouts(patience_s, timeout_s)
-    wording = attrs.evolve(KEYWORD_WORDING, spellings={"join": "addresses="})
-    return (_parse_join(addresses or "", wording) or "").split(","), _load_tls(tls)
-
-
 def _check_options(options: NodeOptions, wording: Wording) -> None:
     """Raise `InvalidSettings` if the value of an option has the wrong type."""
     values = attrs.asdict(options, recurse=False)
     for name, value_type in VALUE_TYPES.items():
         if values[name] is not None and not value_type.accepts(values[name]):
-            raise _invalid_argument(name, values[name], value_type.expected, wording)
-    if not isinstance(values["secret"], str | None):
-        raise InvalidSettings("secret=: it must be a text")
-    if options.secret_file == "":
-        raise _invalid_argument("secret_file", "", FILE.expected, wording)
-    if options.secret and options.secret_file is not None:
-        raise InvalidSettings("pass either secret= or secret_file=, but not both")
-    if options.secret and options.secret.startswith(FILE_PREFIX):
-        raise InvalidSettings(
-            f"the secret starts with {FILE_PREFIX}, but only {wording.option('secret_file')} reads a"
-            " file: pass the path as that. If running nodes already have this text as their secret,"
-            " first write the text into the file, and then rotate the secret"
-        )
+            raise invalid_argument(name, values[name], value_type.expected, wording)
+    check_secret(options.secret, options.secret_file, wording)
 
 
 def _build_services(options: NodeOptions, directory: Path, wording: Wording) -> Services:
@@ -187,22 +165,7 @@ def _build_services(options: NodeOptions, directory: Path, wording: Wording) -> 
     if options.secret_file is not None:
         read_secrets = partial(load_secrets, Path(options.secret_file).absolute(), wording)
     archive = parse_archive(fspath(options.archive or ""), options.archive_keep, directory, wording)
-    return Services(tls=_load_tls(options.tls), read_secrets=read_secrets, archive=archive)
-
-
-def _load_tls(tls: Tls | str | PathLike[str] | None) -> Tls | None:
-    """Return the certificates that the option `tls` names, or raise `InvalidSettings`."""
-    if tls is None or isinstance(tls, Tls):
-        return tls
-    if tls == "" or not DIRECTORY.accepts(tls):
-        expected = "a leto_adapters.certificates.Tls, or the folder that leto certs has written"
-        raise _invalid_argument("tls", tls, expected)
-    try:
-        return Tls(files_in_folder(tls))
-    except TlsUnusable as error:
-        raise InvalidSettings(
-            f"tls={fspath(tls)!r:.200} is not a folder with usable certificates: {error}"
-        ) from None
+    return Services(tls=load_tls(options.tls), read_secrets=read_secrets, archive=archive)
 
 
 def _warn_of_secret(name: str, options: NodeOptions, wording: Wording) -> Iterator[Condition]:
@@ -217,10 +180,10 @@ def _warn_of_secret(name: str, options: NodeOptions, wording: Wording) -> Iterat
 
 
 def _parse_http(http: str | None, listen_address: Address, wording: Wording) -> Address | None:
-    address = None if http is None else _parse_address_argument("http", http, wording)
+    address = None if http is None else parse_address_argument("http", http, wording)
     if address == listen_address:
         expected = f"another port than that of {wording.option('address')}"
-        raise _invalid_argument("http", http, expected, wording)
+        raise invalid_argument("http", http, expected, wording)
     return address
 
 
@@ -228,9 +191,9 @@ def _parse_own_addresses(
     address: object, advertise: str | None, wording: Wording
 ) -> tuple[Address, Address]:
     """Return the address at which the node listens, and the one at which its peers find it."""
-    listen_address = advertised_address = _parse_address_argument("address", address, wording)
+    listen_address = advertised_address = parse_address_argument("address", address, wording)
     if advertise is not None:
-        advertised_address = _parse_address_argument("advertise", advertise, wording)
+        advertised_address = parse_address_argument("advertise", advertise, wording)
     if not advertised_address.has_specific_host:
         raise InvalidSettings(
             f"{wording.setting('address', repr(address))} names no specific host, so other nodes"
@@ -243,7 +206,7 @@ def _parse_own_addresses(
 def _build_raft_config(machine: object, config: object, *, is_on_disk: bool) -> Config:
     """Validate the `config` argument, and adapt it or the default to the kind of `machine`."""
     if config is not None and not isinstance(config, Config):
-        raise _invalid_argument("config", config, "a leto.raft.Config")
+        raise invalid_argument("config", config, "a leto.raft.Config")
     defaults = DISK_RAFT_CONFIG if is_on_disk else DEFAULT_RAFT_CONFIG
     raft_config = attrs.evolve(
         with_defaults(config or Config(), defaults),
@@ -260,11 +223,8 @@ def _build_raft_config(machine: object, config: object, *, is_on_disk: bool) -> 
 def _check_machine(machine: object) -> None:
     """Raise `InvalidSettings` unless `machine` is a new replicated object or a state machine."""
     if isinstance(machine, type):
-        raise _invalid_argument("machine", machine, f"an object: {machine.__name__}()")
-    if isinstance(machine, ReplicatedObject) and is_replicated(machine):
-        raise _invalid_argument(
-            "machine", machine, "a new object; this one has already been replicated"
-        )
+        raise invalid_argument("machine", machine, f"an object: {machine.__name__}()")
+    check_new(machine)
     if isinstance(machine, Machine | DiskObject | DiskMachine):
         return
     is_meant_for_disk = hasattr(machine, "freeze") and not hasattr(machine, "snapshot")
@@ -274,19 +234,9 @@ def _check_machine(machine: object) -> None:
         if not callable(getattr(machine, method, None))
     ]
     if missing_methods:
-        raise _invalid_argument(
+        raise invalid_argument(
             "machine", machine, f"a Machine, or have {', '.join(missing_methods)}"
         )
-
-
-def _check_timeouts(join_timeout_s: object, call_timeout_s: object) -> None:
-    """Raise `InvalidSettings` if the argument `patience_s` or `timeout_s` is invalid."""
-    if join_timeout_s is not None and not isinstance(join_timeout_s, int | float):
-        raise _invalid_argument("patience_s", join_timeout_s, "a number of seconds, or None")
-    if call_timeout_s is not None and (
-        not isinstance(call_timeout_s, int | float) or call_timeout_s <= 0
-    ):
-        raise _invalid_argument("timeout_s", call_timeout_s, "a number of seconds, or None")
 
 
 def _check_initial(join_addresses: str | None, *, is_on_disk: bool) -> None:
@@ -302,40 +252,3 @@ def _check_initial(join_addresses: str | None, *, is_on_disk: bool) -> None:
             " would join an existing cluster and copy its data. Leave out join=, or set it to the"
             " addresses of all nodes of the new cluster"
         )
-
-
-def _parse_join(join: object, wording: Wording) -> str | None:
-    """Validate the `join` argument and return its addresses as one comma-separated string."""
-    if join is None:
-        return None
-    addresses = join.split(",") if isinstance(join, str) else join
-    if not isinstance(addresses, Sequence) or not addresses:
-        raise _invalid_argument(
-            "join", join, "the address of one member, or the addresses of all nodes", wording
-        )
-    parsed = [
-        _parse_address_argument(
-            "join", address.strip() if isinstance(address, str) else address, wording
-        )
-        for address in addresses
-    ]
-    if not all(address.has_specific_host for address in parsed):
-        raise _invalid_argument(
-            "join", join, "addresses at which other nodes can be reached", wording
-        )
-    return ",".join(map(str, parsed))
-
-
-def _parse_address_argument(argument: str, value: object, wording: Wording) -> Address:
-    """Parse `value` as `host:port`, or raise `InvalidSettings` for the named `argument`."""
-    address = parse_address(value) if isinstance(value, str) else None
-    if address is None:
-        raise _invalid_argument(argument, value, ADDRESS.expected, wording)
-    return address
-
-
-def _invalid_argument(
-    argument: str, value: object, expected: str, wording: Wording = KEYWORD_WORDING
-) -> InvalidSettings:
-    """Return the error for a value. An argument that only Python can pass needs no `wording`."""
-    return InvalidSettings(f"{wording.setting(argument, repr(value)[:200])}: it must be {expected}")
