@@ -151,7 +151,7 @@ def test_a_leader_that_has_dialled_nobody_records_its_new_host(world, pods):
     other.kill()
     moved.kill()
     moved.host = "10.0.1.1"
-    limits = attrs.evolve(moved.settings.limits, dial_backoff_max_us=60_000_000)
+    limits = attrs.evolve(moved.settings.limits, redial_max_us=60_000_000)
     moved.settings = attrs.evolve(moved.settings, join=None, limits=limits)
 
     moved.start()  # it has the longer log, and waits for the smaller id to dial first
