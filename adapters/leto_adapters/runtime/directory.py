@@ -16,6 +16,7 @@ from typing import Final
 
 from leto.server.wording import SERVER_WORDING, Wording
 from leto.server.world import FileFound
+from leto.wal.frames import segment_number
 from leto_adapters.forks import keep_from_children
 from leto_adapters.runtime.disk import sync_descriptor
 
@@ -157,3 +158,11 @@ def sync_directory(path: Path) -> None:
         sync_descriptor(descriptor)
     finally:
         os.close(descriptor)
+
+
+def has_log(directory: Path) -> bool:
+    """Return whether a node has run in a directory, and has not lost its log."""
+    try:
+        return any(segment_number(file.name) is not None for file in directory.iterdir())
+    except OSError as error:  # the start of the node explains any other error
+        return not isinstance(error, FileNotFoundError)

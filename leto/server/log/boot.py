@@ -76,7 +76,7 @@ def boot(
         option = settings.wording.option
         return (
             "the data directory belongs to a node that has not joined a cluster yet: start it with"
-            f" {option('join')}, or choose another {option('directory')}"
+            f" the other nodes in {option('join')}, or choose another {option('directory')}"
         )
     _log_startup(turn, restored, log.cluster_id)
     yield opened.steps

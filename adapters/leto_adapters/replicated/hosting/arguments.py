@@ -44,8 +44,10 @@ from leto_adapters.replicated.checks import (
     parse_address_argument,
     parse_join,
 )
+from leto_adapters.replicated.disk.directory import RESTORED_FILE
 from leto_adapters.replicated.disk.machine import DiskMachine
 from leto_adapters.replicated.objects import DiskObject
+from leto_adapters.runtime.directory import has_log
 from leto_adapters.startup.option_values import WrongOption, load_secrets
 from leto_adapters.version import running_version
 lazy from leto_adapters.assembly import Services
@@ -79,6 +81,22 @@ class NodePlan:
         if tls is None:
             check_python_has_keys(self.settings)
 
+    def check_may_omit_join(self) -> None:
+        """Raise `InvalidSettings` if each host with these arguments would start its own cluster."""
+        settings, wording = self.settings, self.settings.wording
+        own_address = settings.advertised or settings.listen_address
+        is_local = own_address.is_loopback and settings.listen_address.is_loopback
+        if not is_local and is_new_node(self.directory):
+            raise InvalidSettings(
+                f"the new node in {self.directory} needs {wording.option('join')}, the addresses of"
+                f" all hosts. For a cluster of one, pass {wording.setting('join', own_address)}"
+            )
+
+
+def is_new_node(directory: Path) -> bool:
+    """Return whether a data directory has neither a log nor a restored backup."""
+    return not (has_log(directory) or any(directory.glob(RESTORED_FILE)))
+
 
 def plan_node(
     machine: object,
@@ -110,6 +128,8 @@ def plan_node(
         raise invalid_argument("directory", directory, "the path of the node's data", wording)
     listen_address, advertised_address = _parse_own_addresses(address, options.advertise, wording)
     join_addresses = parse_join(join, wording)
+    if join_addresses == str(advertised_address):  # a cluster of one lists itself
+        join_addresses = None
     if options.initial is not None:
         _check_initial(join_addresses, is_on_disk=is_on_disk)
     try:
@@ -156,6 +176,8 @@ def _check_options(options: NodeOptions, wording: Wording) -> None:
     for name, value_type in VALUE_TYPES.items():
         if values[name] is not None and not value_type.accepts(values[name]):
             raise invalid_argument(name, values[name], value_type.expected, wording)
+    if options.archive == "":  # an unset variable must not turn it off
+        raise invalid_argument("archive", "", VALUE_TYPES["archive"].expected, wording)
     check_secret(options.secret, options.secret_file, wording)
 
 
@@ -249,6 +271,6 @@ def _check_initial(join_addresses: str | None, *, is_on_disk: bool) -> None:
     if join_addresses is not None and "," not in join_addresses:
         raise InvalidSettings(
             "initial= is only for a new cluster, but join= has only one address, so this node"
-            " would join an existing cluster and copy its data. Leave out join=, or set it to the"
-            " addresses of all nodes of the new cluster"
+            " would join an existing cluster and copy its data. Set join= to the addresses of all"
+            " nodes of the new cluster, including this one"
         )

@@ -23,6 +23,7 @@ from leto.server.server import Server
 from leto.server.settings import DataOrigin, Settings
 from leto.server.world import ClockTicked, LogLevel, Stop
 from leto.wal.frames import segment_number
+from leto.wire import NO_CLUSTER
 from leto_adapters import logs
 from leto_adapters.replicated.calls.caller import Caller, check_renames
 from leto_adapters.replicated.calls.handle import cancel_when_stopped, stopped_error
@@ -221,7 +222,14 @@ async def _wait_for_majority(runner: ServerRunner, catching_up: asyncio.Future[N
     await asyncio.wait([catching_up], timeout=_FIRST_WARNING_S)
     while not catching_up.done():
         status = runner.server.status
-        if (view := status.cluster_view) is not None and status.leader_address is None:
+        view = status.cluster_view
+        if view is not None and view.identity.other_cluster_id != NO_CLUSTER:
+            logs.log(
+                LogLevel.WARNING,
+                "the program waits, because another cluster may have its data",
+                remedy=view.cluster_mismatch.description,
+            )
+        elif view is not None and status.leader_address is None:
             absent = [
                 member.name
                 for member in view.raft.configuration.members

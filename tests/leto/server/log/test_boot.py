@@ -114,4 +114,6 @@ def test_a_blank_node_without_join_says_what_is_missing(world):
     bare.start()
 
     assert bare.stop is not None
-    assert "has not joined a cluster yet: start it with -join" in bare.stop.message
+    assert (
+        "has not joined a cluster yet: start it with the other nodes in -join" in bare.stop.message
+    )
