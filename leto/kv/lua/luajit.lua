@@ -3,12 +3,13 @@
 -- This code runs before `prelude.lua`, and makes LuaJIT keep the sandbox's invariants:
 --   1. The JIT compiler is off, because machine code does not count steps.
 --   2. A script cannot observe a memory address.
---   3. A script iterates over table keys in ascending order. LuaJIT's own order differs between
---      processes.
+--   3. A script cannot observe LuaJIT's order of keys, which differs from that of Lua 5.1, and
+--      between processes.
 --   4. Recursion cannot overflow the C stack.
 
-local error, next, rawget, select, type = error, next, rawget, select, type
-local format, gmatch, sort = string.format, string.gmatch, table.sort
+local reject_dialect = ...
+local error, next, select, type = error, next, select, type
+local format, gmatch = string.format, string.gmatch
 local running, sethook = coroutine.running, debug.sethook
 
 jit.off()
@@ -59,41 +60,25 @@ function string.format(template, ...)
   return format(template, ...)
 end
 
--- Return a table's sorted keys and the index of each. Include `current` even if it was removed.
-local function sort_keys(values, current)
-  local by_type = {number = {}, string = {}, other = {}}
-  local function add(key)
-    local list = by_type[type(key)] or by_type.other
-    if type(key) ~= 'boolean' then list[#list + 1] = key end
-  end
-  for key in next, values do add(key) end
-  if current ~= nil and rawget(values, current) == nil then add(current) end
-  sort(by_type.number)
-  sort(by_type.string)
-  local keys, indexes = {}, {}
-  for _, list in ipairs({by_type.other, by_type.number, by_type.string, {false, true}}) do
-    for index = 1, #list do
-      keys[#keys + 1] = list[index]
-      indexes[list[index]] = #keys
-    end
-  end
-  return {keys = keys, indexes = indexes}
-end
-
-local orders = setmetatable({}, {__mode = 'k'})
-
+-- Do what `next` does, if Lua 5.1 would return the same key. That is so in an array, and in a table
+-- with one key. Otherwise the script is discarded, even if it catches the error.
 local function ordered_next(values, key)
-  local order = orders[values]
-  if not order or not order.indexes[key] then
-    order = sort_keys(values, key)
-    orders[values] = order
+  local next_key, value = next(values, key)
+  local is_certain
+  if key == nil then
+    is_certain = next_key == nil or next_key == 1 or next(values, next_key) == nil
+  elseif type(key) == 'number' then
+    is_certain = next_key == nil or next_key == key + 1
+  else
+    local first_key = next(values)
+    is_certain = next_key == nil and (first_key == nil or first_key == key)
   end
-  local keys = order.keys
-  for index = (order.indexes[key] or 0) + 1, #keys do
-    local value = rawget(values, keys[index])
-    if value ~= nil then return keys[index], value end
+  if not is_certain then
+    reject_dialect()
+    error('aborted', 0)
   end
-  return nil
+  if next_key == nil then return nil end
+  return next_key, value
 end
 
 function table.foreach(values, visit)

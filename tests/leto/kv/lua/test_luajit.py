@@ -1,10 +1,10 @@
-"""LuaJIT keeps the promises of the sandbox: limits, no addresses, and one order of keys."""
+"""LuaJIT keeps the promises of the sandbox: limits, no addresses, and the meaning of Lua 5.1."""
 
 import pytest
 
 from leto.kv import KeyValueMachine
 from leto.kv.lua import lupa_loader
-from leto.resp import ErrorReply, SetReply
+from leto.resp import ErrorReply
 from leto.steps import run_to_end
 
 pytestmark = pytest.mark.skipif(
@@ -20,10 +20,19 @@ def run(text, *, is_jit=True):
 
 
 def test_a_script_finds_the_names_of_lua_51():
-    names = """
+    # A script in LuaJIT cannot list the names, so it asks for those of both engines.
+    candidates = [
+        f"'{library}.{name}'"
+        for module in (lupa_loader.LUA51_MODULE, lupa_loader.LUAJIT_MODULE)
+        for library in ("bit", "coroutine", "math", "string", "table")
+        for name in lupa_loader.load_lupa(module).LuaRuntime().eval(library) or ()
+    ]
+    names = f"local candidates = {{{', '.join(candidates)}}}"
+    names += """
         local found = {_VERSION}
-        for _, library in ipairs({'bit', 'coroutine', 'math', 'string', 'table'}) do
-          for name in pairs(_G[library]) do found[#found + 1] = library .. '.' .. name end
+        for _, path in ipairs(candidates) do
+          local library, name = path:match('(.*)%.(.*)')
+          if _G[library][name] then found[#found + 1] = path end
         end
         for _, name in ipairs({'jit', 'ffi', 'require', 'package', 'debug', 'io', 'os', 'python'}) do
           if pcall(function() return _G[name] end) then found[#found + 1] = name end
@@ -49,7 +58,7 @@ def test_a_script_finds_the_names_of_lua_51():
         (r"return cmsgpack.unpack('\129\202\127\192\0\0\1')", "table index is NaN"),
         ("return string.format('%%%5p', 'a')", "invalid option '%p'"),
         ("return ('%d %s'):format(1, {})", "bad argument #3 to 'format'"),
-        ("for _ in pairs({[{}] = 1}) do end", "has no order"),
+        ("local t = {} t[t] = 1 for _ in pairs(t) do end", "has no order"),
     ],
 )
 def test_limits_and_addresses_are_errors(text, message):
@@ -59,29 +68,55 @@ def test_limits_and_addresses_are_errors(text, message):
     assert message in answer.message
 
 
-def test_keys_come_in_ascending_order():
-    script = """
-        local values = {'x', 'y', [7] = 1, d = 1, b = 1, e = 1, a = 1, c = 1}
-        local looped, visited = {}, {}
-        for key in pairs(values) do looped[#looped + 1] = key end
-        table.foreach(values, function(key) visited[#visited + 1] = key end)
-        return {looped, visited, {set = values}, cjson.encode(values)}"""
+@pytest.mark.parametrize(
+    "text",
+    [
+        "for _ in pairs(record) do end",
+        "for _ in pairs({1, 2, a = 3}) do end",
+        "return (next(record))",
+        "return (next(record, 'a'))",
+        "table.foreach(record, function() end)",
+        "return cjson.encode({record})",
+        "return cmsgpack.pack(record)",
+        "return {map = record}",
+        "return {{set = record}}",
+        "pcall(next, record) return 1",
+        "pcall(cjson.encode, record) return 1",
+        r"return '\x41'",
+        r"return '\\\z  a'",
+        r"return '\u{41}'",
+        r"return loadstring('return \'\\' .. 'x41\'')()",
+        r"return type(loadstring('return \'\\' .. 'q\''))",
+        "for key in pairs({[1] = 1, [2] = 1, [3] = 1, [4] = 1}) do end",
+    ],
+)
+def test_a_script_that_luajit_could_change_gets_an_error(text):
+    reply = run(f"local record = {{a = 1, b = 2}} {text}")
 
-    keys = (1, 2, 7, b"a", b"b", b"c", b"d", b"e")
-    encoded = b'{"1":"x","2":"y","7":1,"a":1,"b":1,"c":1,"d":1,"e":1}'
-    assert (keys, keys, SetReply(keys), encoded) == run(script)
+    assert reply.message.startswith("ERR the script needs too much time")
+    assert reply.message.endswith("and has changed nothing")
 
 
-def test_a_loop_continues_while_keys_are_removed_and_another_loop_starts():
-    script = """
-        local values, seen = {a = 1, b = 1, c = 1, d = 1, [true] = 1}, {}
-        for key in pairs(values) do
-          values[key], values.c = nil, nil
-          seen[#seen + 1] = tostring(key) .. ' ' .. tostring((next(values)))
-        end
-        return seen"""
+@pytest.mark.parametrize(
+    "text",
+    [
+        "for key, value in pairs(list) do seen[#seen + 1] = key .. value end",
+        "for key in pairs(list) do seen[key], list[key] = key, nil end",
+        "for key in pairs({only = 1}) do seen[1] = key end",
+        "table.foreach(list, function(key) seen[#seen + 1] = key end)",
+        "seen = {next({}) == nil, next(list)}",
+        "seen = {cjson.encode({list, {only = 1}}), cmsgpack.pack(list, {only = 1})}",
+        'seen = {{map = {only = 1}}, {set = list}, cjson.decode(\'{"a": 1, "b": 2}\').b}',
+        r"seen = {'\\x41 \65\n\'\"', ({['a'] = 1, b = 2}).a}",
+    ],
+)
+def test_arrays_single_keys_and_common_escapes_mean_the_same(text):
+    script = f"local list, seen = {{'a', 'b', 'c'}}, {{}} {text} return seen"
 
-    assert (b"a b", b"b d", b"d true", b"true nil") == run(script)
+    reply = run(script)
+
+    assert isinstance(reply, tuple)
+    assert run(script, is_jit=False) == reply
 
 
 @pytest.mark.parametrize("number", ["2^32 + 2", "-2^32 + 2", "2^63", "1/0", "0/0"])
