@@ -193,11 +193,14 @@ class MixedLoad:
         """Return the time that a request may take: each slow write ahead adds work and a commit."""
         # A follower may learn of a commit only after the leader's first step of applying it.
         allowed_us = _ROUND_TRIPS_MAX * self._round_trip_us + _CHEAP_WORK_US + STEP_US
+        slow_count = 0
         for write in self._slow_writes:
             ended_at = write.answered_at and write.answered_at + self._round_trip_us + STEP_US
             if write.sent_at <= sent_at + allowed_us and (ended_at is None or sent_at <= ended_at):
                 allowed_us += write.work_us + self._round_trip_us
-        return allowed_us
+                slow_count += 1
+        # It then also acknowledges the next slow entry that much later.
+        return allowed_us + (STEP_US if slow_count > 1 else 0)
 
     def _await_replies(self) -> None:
         deadline = self._scheduler.now + _DRAIN_US

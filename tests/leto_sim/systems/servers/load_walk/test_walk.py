@@ -68,10 +68,6 @@ def test_the_election_after_a_leader_with_slow_links_is_not_blamed_on_a_follower
 
 
 @pytest.mark.extended
-@pytest.mark.xfail(
-    reason="a follower that learns of a commit one step late also acknowledges the next entry late",
-    raises=AssertionError,
-)
 def test_slow_transactions_at_a_follower_wait_only_for_each_other():
     result = run_seed(level_named("load-walk"), 336660125, nodes=None, events_max=10_000)
 
