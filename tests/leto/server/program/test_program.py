@@ -61,7 +61,7 @@ class Office:
 
 def founded(world):
     office = Office(world).open()
-    world.run_until(lambda: office.machine.raft.is_ready)
+    world.run_until(lambda: office.machine.node.program.is_ready)
     return office
 
 
@@ -117,8 +117,9 @@ def test_a_cluster_of_one_is_settled_when_it_leads(world):
     office.machine.holds_disk = True
     office.open()
     while not office.machine.node.program.is_ready:
-        office.machine.do_one_job()
-        world.run(1)
+        if office.machine.jobs:
+            office.machine.do_one_job()
+        world.run(500)  # so that its wait for other members does not hide a disk job
 
     office.machine.release_disk()
 
