@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from typing import Final
+from weakref import WeakKeyDictionary
 
 import attrs
 
@@ -56,6 +57,7 @@ class HostJournal(TrafficObserver):
         self._hash = blake2b(digest_size=8)
         self._is_encrypted: dict[tuple[int, int], bool] = {}  # by process and connection
         self._last_bytes: dict[tuple[int, int], bytes] = {}  # likewise
+        self._last_plaintext = WeakKeyDictionary[object, bytes]()  # by TLS session
 
     @property
     def digest(self) -> str:
@@ -83,6 +85,7 @@ class HostJournal(TrafficObserver):
         """Add the bytes of a network event to the digest; return True to deliver it."""
         if type(event) is BytesReceived:
             # OpenSSL has a random generator of its own, so ciphertext differs between runs.
+            # `on_decrypted` adds its content.
             connection_key = (table.process.pid, event.connection)
             is_handshake = event.data.startswith(TLS_HANDSHAKE)
             is_encrypted = self._is_encrypted.setdefault(connection_key, is_handshake)
@@ -90,18 +93,31 @@ class HostJournal(TrafficObserver):
             self._add_to_digest(table.process.name, data)
         return True
 
+    def on_decrypted(self, table: SocketTable, session: object, data: bytes) -> None:
+        """Add to the digest what a program has read from a TLS session."""
+        before = self._last_plaintext.get(session, b"")
+        data, self._last_plaintext[session] = _mask_part(before, data)
+        self._add_to_digest(table.process.name, data)
+
     def on_datagram_arrived(self, number: int, table: SocketTable, data: bytes) -> None:  # noqa: ARG002
         self._add_to_digest(table.process.name, mask_root(data))
 
     def _mask_stream(self, connection_key: tuple[int, int], data: bytes) -> bytes:
-        """Apply `mask_root` to a part of a stream, which may begin in the middle of a path."""
         before = self._last_bytes.get(connection_key, b"")
-        joined = before + data
-        self._last_bytes[connection_key] = joined[-len(ROOT_PREFIX) - _SUFFIX_BYTES :]
-        return mask_root(joined)[len(before) :]
+        data, self._last_bytes[connection_key] = _mask_part(before, data)
+        return data
 
     def _add_to_digest(self, source: str, data: bytes) -> None:
         self._hash.update(b"%d %s %s" % (self._scheduler.now, source.encode(), data))
+
+
+def _mask_part(before: bytes, data: bytes) -> tuple[bytes, bytes]:
+    """Apply `mask_root` to a part of a stream, which may begin in the middle of a path.
+
+    Return the masked part, and the `before` for the next one.
+    """
+    joined = before + data
+    return mask_root(joined)[len(before) :], joined[-len(ROOT_PREFIX) - _SUFFIX_BYTES :]
 
 
 def mask_root(data: bytes) -> bytes:

@@ -9,6 +9,7 @@ import ssl
 from collections.abc import Sequence
 from typing import Any, Final
 
+from leto_sim.hosts.buffers import bytes_view
 from leto_sim.hosts.fakes.fake import (
     Fake,
     FakeClass,
@@ -100,6 +101,18 @@ def _wrap_in_tls(
     return TlsConnection(
         SOCKETS[id(plain)], lambda *buffers: wrap_buffers(*buffers, *arguments, **options)
     )
+
+
+def _read_tls(
+    process: Process, real: Function, session: Any, *arguments: Any, **options: Any
+) -> Any:
+    """Implement `read` of a TLS session, whose result the digest needs in place of ciphertext."""
+    data = result = real(session, *arguments, **options)
+    if isinstance(result, int):  # the number of bytes that it has put into a buffer
+        with bytes_view(options["buffer"] if "buffer" in options else arguments[1]) as buffer:
+            data = bytes(buffer[:result])
+    process.sockets.network.observer.on_decrypted(process.sockets, session, data)
+    return result
 
 
 def _decode_host_name(name: str | bytes | None, default: str) -> str:
@@ -206,6 +219,8 @@ METHODS: Final = [
     _forward_property("proto"),
     _forward_property("timeout"),
     fake_method(ssl.SSLContext, "_wrap_socket", _wrap_in_tls),
+    fake_method(ssl.SSLObject, "read", _read_tls),
+    fake_method(ssl.SSLSocket, "read", _read_tls),
     fake_method(asyncio.BaseEventLoop, "_ensure_resolved", _leave_unresolved),
     *(
         fake_method(getattr(selectors, name), "__new__", _new_selector)
