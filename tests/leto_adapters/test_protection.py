@@ -34,7 +34,9 @@ def test_a_database_on_the_network_needs_a_secret(tmp_path, secret):
         ('secret = "file:missing"', "", ""),
     ],
 )
-def test_a_command_uses_the_secret_only_without_a_password(tmp_path, settings, password, secret):
+def test_a_command_logs_in_with_the_secret_only_without_a_password(
+    tmp_path, settings, password, secret
+):
     (tmp_path / "settings.toml").write_text(settings)
     parser = subcommand.Parser("status")
     subcommand.add_client_flags(parser)
@@ -42,12 +44,13 @@ def test_a_command_uses_the_secret_only_without_a_password(tmp_path, settings, p
     options = parser.parse_args(["--config", str(tmp_path / "settings.toml")])
     credentials = subcommand.load_credentials(options)
 
-    assert (password, secret) == (credentials.password, credentials.secret)
+    assert password == credentials.password
+    assert secret == "".join(credentials.secrets if credentials.logs_in_with_secret else ())
 
 
 def test_a_denied_command_says_how_to_give_it_the_secret(monkeypatch):
     monkeypatch.setattr(Client, "_connect", lambda _: None)
     monkeypatch.setattr(Client, "execute", lambda *_: ErrorReply("DENIED id1 has no password"))
 
-    with pytest.raises(Failed, match="see --config, or LETO_SECRET"):
+    with pytest.raises(Failed, match="see --secret-file"):
         Client(ADDRESS, Credentials()).execute_checked("INFO")

@@ -61,6 +61,7 @@ class ConnectionTable:
         # The open connections. The value is None while the endpoint is being constructed, so that
         # its constructor can already send.
         self._endpoints: dict[ConnectionId, Endpoint | None] = {}
+        self._downgraded: set[ConnectionId] = set()  # a subset of the open connections
         self._dial_callbacks: dict[DialId, tuple[ConnectCallback, DialFailureCallback]] = {}
         self._acceptors: dict[Port, Callable[[ConnectionAccepted], Endpoint]] = {}
         self._last_dial_id = 0
@@ -102,6 +103,7 @@ class ConnectionTable:
         """Close a connection without notifying its endpoint. `abort` discards unsent output."""
         if connection in self._endpoints:
             del self._endpoints[connection]
+            self._downgraded.discard(connection)
             self._turn.emit(Close(connection, abort))
 
     def on_accepted(self, event: ConnectionAccepted) -> None:
@@ -119,7 +121,18 @@ class ConnectionTable:
             self._turn.emit(Close(event.connection, abort=True))
         else:
             create_endpoint, _ = callbacks
+            if event.is_downgraded:
+                self._downgraded.add(event.connection)
             self._attach(event.connection, lambda: create_endpoint(event))
+
+    def on_downgraded(self, connection: ConnectionId) -> None:
+        """Record that an accepted connection is unencrypted, if it is still open."""
+        if connection in self._endpoints:
+            self._downgraded.add(connection)
+
+    def is_downgraded(self, connection: ConnectionId) -> bool:
+        """Return whether a connection is unencrypted, although this node would encrypt it."""
+        return connection in self._downgraded
 
     def _attach(self, connection: ConnectionId, create_endpoint: Callable[[], Endpoint]) -> None:
         """Register a connection as open, then create and store its endpoint."""
@@ -150,5 +163,6 @@ class ConnectionTable:
     def on_closed(self, event: ConnectionClosed) -> None:
         """Remove a connection that has ended, and notify its endpoint."""
         endpoint = self._endpoints.pop(event.connection, None)
+        self._downgraded.discard(event.connection)
         if endpoint is not None:
             endpoint.on_closed(event.reason)

@@ -114,7 +114,7 @@ def keep_loading(site, machine, *, has_leader):
 
 def plan(site, capsys, *, password=PASSWORD, secret=""):
     """Return what `leto recover` would do on a host that has only the archive."""
-    network = Network(Credentials(password=password), secret)
+    network = Network(Credentials(password=password, secrets=(secret,) if secret else ()))
     addresses = ",".join(map(address, site.machines))
     with chdir(site.root):
         recover.main([*site.paths, "-a", addresses, "--json", "--dry-run"], lambda *_: network)

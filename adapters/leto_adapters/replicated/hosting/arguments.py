@@ -77,9 +77,9 @@ class NodePlan:
     def check_protection(self) -> None:
         """Raise `InvalidSettings` if the node is on a network without a secret or certificates."""
         tls = self.services.tls
-        Protection(self.settings, tls.certificate_ports if tls else ()).check_addresses()
-        if tls is None:
-            check_python_has_keys(self.settings)
+        certificate_ports = tls.certificate_ports if tls else ()
+        Protection(self.settings, certificate_ports).check_addresses()
+        check_python_has_keys(self.settings, certificate_ports)
 
     def check_may_omit_join(self) -> None:
         """Raise `InvalidSettings` if each host with these arguments would start its own cluster."""
