@@ -1,0 +1,51 @@
+"""A workload, fault or model whose method Leto would never call cannot let a test pass."""
+
+import pytest
+
+from leto_sim import CommandWorkload, CustomFault, Workload
+from leto_sim.lincheck import Model
+
+
+def subclass(base, *names):
+    return type(base)("Mine", (base,), {name: lambda *_: None for name in names})
+
+
+@pytest.mark.parametrize(
+    "base, names, missing",
+    [
+        (CustomFault, ["strike", "heal"], "inject"),
+        (CustomFault, ["inject", "mend"], "heal"),
+        (Model, ["initial", "apply"], "step"),
+        (Model, ["inital", "step"], "initial"),
+        (Workload, ["draw", "verify"], "check"),
+        (Workload, ["generate", "check"], "draw"),
+    ],
+)
+def test_a_class_without_a_required_method_has_no_instance(base, names, missing):
+    with pytest.raises(TypeError, match=f"abstract method '{missing}'"):
+        subclass(base, *names)()
+
+
+@pytest.mark.parametrize(
+    "name, meant",
+    [
+        ("judge", "check"),
+        ("chekc", "check"),
+        ("last_look", "final_requests"),
+        ("final_request", "final_requests"),
+    ],
+)
+def test_a_misspelt_method_does_not_fall_back_on_the_inherited_one(name, meant):
+    with pytest.raises(TypeError, match=f"never call Mine.{name}: name it {meant},"):
+        subclass(CommandWorkload, name)
+
+
+def test_a_helper_may_have_a_similar_name():
+    class Mine(CommandWorkload):
+        def draw(self, rng, habits):
+            return [*(self.checked(one) for one in super().draw(rng, habits))]
+
+        def checked(self, request):
+            return request
+
+    assert [b"x"] == [*Mine(commands=[b"x"]).commands]
