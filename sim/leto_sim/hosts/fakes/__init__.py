@@ -6,7 +6,8 @@ otherwise. The fakes are in `clock`, `threads`, `sockets`, `descriptors`, `files
 directories, `permissions` checks the modes of files, `unhandled` reports the exceptions that Python
 would only print, and `unsupported` rejects what cannot be simulated. `fake` has the wrappers, and
 `patching` puts them in place. `statements` makes each SQL statement a point, and `file_objects`
-does that for the methods of files. `older_files` keeps a search from changing real files.
+does that for the methods of files. `older_files` keeps a search from changing real files, and
+`hashes` gives sets a repeatable order.
 """
 
 import gc
@@ -24,6 +25,7 @@ from leto_sim.hosts.fakes import (
     descriptors,
     file_locks,
     files,
+    hashes,
     imports,
     logs,
     machine,
@@ -47,6 +49,7 @@ _MODULES = (
     descriptors,
     file_locks,
     files,
+    hashes,
     imports,
     logs,
     machine,

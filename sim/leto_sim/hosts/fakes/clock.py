@@ -1,6 +1,7 @@
 """Fakes for the clocks of `time` and `datetime`."""
 
 import datetime as dt
+import os
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -31,6 +32,12 @@ def _sleep(_process: Process, seconds: float) -> None:
         raise ValueError("sleep length must be non-negative")
     if thread := current_thread():
         thread.sleep(seconds)
+
+
+def _times(process: Process) -> os.times_result:
+    """Implement `os.times`. As for `process_time`, the process seems to compute all the time."""
+    seconds = _monotonic_us(process) / 1e6
+    return os.times_result((seconds, 0.0, 0.0, 0.0, seconds))
 
 
 def _clock_us(process: Process, clock: int) -> int:
@@ -79,8 +86,9 @@ def stored_method_fakes() -> Iterator[Fake]:
         yield Fake(method, lambda _process, *zone, look_up=look_up: look_up()(*zone))
 
 
-FAKES: Final = list(
-    fakes_of(
+FAKES: Final = [
+    *fakes_of(os, {"sched_yield": lambda process: _sleep(process, 0), "times": _times}),
+    *fakes_of(
         time,
         {
             "time": lambda process: _unix_us(process) / 1e6,
@@ -99,8 +107,8 @@ FAKES: Final = list(
             "strftime": _strftime,
             "sleep": _sleep,
         },
-    )
-)
+    ),
+]
 METHODS: Final = [
     _patch_datetime("now"),
     _patch_datetime("utcnow"),

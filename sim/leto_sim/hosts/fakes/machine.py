@@ -78,6 +78,17 @@ def raise_open_file_limit() -> Generator[None]:
 
 
 @contextmanager
+def restore_umask() -> Generator[None]:
+    """Keep a program's umask from affecting later runs, and the files of pytest."""
+    umask = os.umask(0o077)
+    os.umask(umask)
+    try:
+        yield
+    finally:
+        os.umask(umask)
+
+
+@contextmanager
 def default_to_utc() -> Generator[None]:
     """Use UTC within the block, unless the test has set a time zone."""
     original = os.environb.get(b"TZ")
@@ -101,6 +112,7 @@ FAKES: Final = [
         os,
         {
             **dict.fromkeys(("cpu_count", "process_cpu_count"), lambda _process: _PROCESSORS),
+            "getloadavg": lambda _process: (0.0, 0.0, 0.0),
             "isatty": lambda _process, _descriptor: False,
             "sched_getaffinity": lambda _process, _pid: set(range(_PROCESSORS)),
             "sched_setaffinity": lambda _process, _pid, _processors: None,

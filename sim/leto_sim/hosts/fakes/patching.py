@@ -2,7 +2,7 @@
 
 References are found through the garbage collector: in modules, default arguments, class attributes,
 closures and objects, as in `TTLCache(timer=time.monotonic)`. Methods of C types are replaced in the
-type's dictionary.
+type's dictionary, and `__init__` and `__hash__` also in its slots.
 """
 
 import ctypes
@@ -12,9 +12,13 @@ from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from types import BuiltinMethodType, CellType, FunctionType
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import attrs
+
+_SLOT_METHODS: Final = ("__hash__", "__init__")  # Python calls these without the type's dictionary
+_IMMUTABLE_TYPE: Final = 1 << 8
+_FLAGS_OFFSET: Final = object.__basicsize__ + 19 * ctypes.sizeof(ctypes.c_void_p)  # of `tp_flags`
 
 
 class Replacement(Protocol):
@@ -176,27 +180,27 @@ def patch_method(cls: type, method_name: str, method: object) -> Generator[None]
         _set_method(cls, method_name, method)
         yield
     finally:
-        if original_method is None:
-            _delete_method(cls, method_name)
-        else:
-            _set_method(cls, method_name, original_method)
+        _set_method(cls, method_name, original_method)
 
 
 def _set_method(cls: type, name: str, method: object) -> None:
-    """Set a method on a class, writing to the type's dictionary directly if it is a C type."""
-    try:
-        setattr(cls, name, method)
-    except TypeError:  # a C type is immutable
-        _type_dict(cls)[name] = method
+    """Set a method of any class, or delete it if `method` is None."""
+    if not cls.__flags__ & _IMMUTABLE_TYPE:
+        delattr(cls, name) if method is None else setattr(cls, name, method)
+    elif name in _SLOT_METHODS:  # only `setattr` updates a slot, also in the subclasses
+        flags = ctypes.c_ulong.from_address(id(cls) + _FLAGS_OFFSET)
+        assert flags.value == cls.__flags__, "this Python has another layout of types"
+        flags.value &= ~_IMMUTABLE_TYPE
+        try:
+            _set_method(cls, name, method)
+        finally:
+            flags.value |= _IMMUTABLE_TYPE
+    else:
+        if method is None:
+            del _type_dict(cls)[name]
+        else:
+            _type_dict(cls)[name] = method
         ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # invalidate the method cache
-
-
-def _delete_method(cls: type, name: str) -> None:
-    try:
-        delattr(cls, name)
-    except TypeError:  # a C type is immutable
-        del _type_dict(cls)[name]
-        ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))
 
 
 def bound_methods(classes: Collection[type], names: Collection[str]) -> Iterator[BuiltinMethodType]:

@@ -3,6 +3,7 @@
 import _thread
 import atexit
 import ctypes.util
+import errno
 import faulthandler
 import gc
 import os
@@ -14,9 +15,10 @@ import uuid
 from collections.abc import Generator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from leto_sim.hosts.current import CURRENT
+from leto_sim.hosts.errors import os_error
 from leto_sim.hosts.fakes.fake import (
     Fake,
     Function,
@@ -34,6 +36,15 @@ from leto_sim.hosts.stall_sites import ADAPTERS
 
 _UUID_NODE: Final = 0x02_00_00_00_00_01  # a locally administered MAC address, for `uuid.uuid1`
 _COLLECTIONS_MAX: Final = 10  # in one run
+# These would change the priority or the group of pytest's process, perhaps permanently.
+_IGNORED_CALLS: Final = (
+    "sched_setparam",
+    "sched_setscheduler",
+    "setpgid",
+    "setpgrp",
+    "setpriority",
+    "setsid",
+)
 
 
 def _seed_random(
@@ -65,6 +76,11 @@ def _kill(process: Process, pid: int, signal_number: int) -> None:
         process.reject("a signal for another process")
     if signal_number:
         process.signals.raise_signal(signal_number)
+
+
+def _wait_for_child(_process: Process, *_arguments: object, **_options: object) -> NoReturn:
+    """Implement `os.wait` and its variants. A program has no child, but pytest may have some."""
+    raise os_error(errno.ECHILD)
 
 
 def _interrupt_main(process: Process, signal_number: int = signal.SIGINT) -> None:
@@ -171,6 +187,8 @@ FAKES: Final = [
             "abort": lambda process: process.exit_now(SystemExit(-signal.SIGABRT)),
             "getrandom": lambda process, size, _flags=0: process.rng.randbytes(size),
             "kill": _kill,
+            "nice": lambda _process, increment: increment,
+            **dict.fromkeys(_IGNORED_CALLS, do_nothing),
             "urandom": lambda process, size: process.rng.randbytes(size),
         },
     ),
@@ -191,6 +209,11 @@ FAKES: Final = [
     *wrappers_of(ctypes.util, {"find_library": _ask_real_system}),
     *wrappers_of(platform, {"architecture": _ask_real_system}),
     *wrappers_of(vars(platform)["_Processor"], {"from_subprocess": _ask_real_system}),
+    *fakes_of(
+        os,
+        dict.fromkeys(("wait", "wait3", "wait4", "waitid", "waitpid"), _wait_for_child),
+        needs_disk=True,
+    ),
     *wrappers_of(os, {"getpid": _get_pid}, needs_disk=True),
     *fakes_of(
         atexit, {"register": _register_at_exit, "unregister": _unregister_at_exit}, needs_disk=True
