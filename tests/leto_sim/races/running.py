@@ -6,6 +6,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+from leto_sim.races import landlock
+
+UNCONFINED = "--leto-unconfined"
+FOREIGN_THREAD = (
+    "import threading\nthreading.Thread(target=threading.Event().wait, daemon=True).start()"
+)
 SUITE = Path(__file__).with_name("suite.py").read_text()
 
 
@@ -14,6 +20,8 @@ def start(folder, *arguments):
     environment = {name: value for name, value in os.environ.items() if "PYTEST" not in name}
     environment |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONHASHSEED": "0"}
     command = [sys.executable, "-m", "pytest", "-p", "leto_sim.pytest_plugin", "-W", "error"]
+    if "--leto-races" in arguments and not landlock.is_available():
+        command.append(UNCONFINED)
     return subprocess.Popen(
         [*command, "--tb=short", f"--basetemp={folder / 'tmp'}", *arguments],
         cwd=folder,

@@ -13,7 +13,7 @@ import threading
 import time
 import unittest
 from itertools import count
-from pathlib import Path
+from pathlib import Path  # noqa: F401 - for the tests that are added to this file
 from unittest import mock
 
 import pytest
@@ -267,7 +267,7 @@ def test_unsearched_third_run():
     assert not is_simulated() or next(RUN_NUMBERS) < 2
 
 
-def test_unsearched_second_run():
+def test_unsearched_second_run(tmp_path_factory):
     twice(int)
     if is_simulated():
-        Path("only-once").mkdir()
+        tmp_path_factory.mktemp("only-once", numbered=False)

@@ -9,15 +9,12 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests.leto_sim.races.running import SUITE, run, start, with_suite
+from tests.leto_sim.races.running import FOREIGN_THREAD, SUITE, UNCONFINED, run, start, with_suite
 
 pytestmark = pytest.mark.extended
 
 NAMES = re.findall(r"def (test_\w+)", SUITE)
 RACE = "test_race_with_fixtures"
-FOREIGN_THREAD = (
-    "import threading\nthreading.Thread(target=threading.Event().wait, daemon=True).start()"
-)
 
 
 def verdicts_in(output):
@@ -79,7 +76,7 @@ def test_stress_heavy():
         Path("runs").write_text(str(number))
 """
 
-    printed = run(with_suite(tmp_path, addition), "--leto-races", "-kstress")
+    printed = run(with_suite(tmp_path, addition), "--leto-races", UNCONFINED, "-kstress")
 
     seeds = re.findall(
         r"stress_(\w+)\n.* only (\d) seeds?; ask for more with --leto-seeds", printed
@@ -158,8 +155,9 @@ def wait_until(condition):
 )
 def test_a_search_ends_with_pytest_and_tears_down_its_fixtures(tmp_path, number, conftest):
     (tmp_path / "conftest.py").write_text(conftest)
+    with_suite(tmp_path, ENDLESS_SEARCH)
 
-    with start(with_suite(tmp_path, ENDLESS_SEARCH), "--leto-races", "-klong_search") as process:
+    with start(tmp_path, "--leto-races", UNCONFINED, "-klong_search") as process:
         wait_until((tmp_path / "searching").exists)
         process.send_signal(number)
         process.wait()
@@ -201,7 +199,7 @@ def test_xdist_and_coverage_work_through_a_fresh_process(tmp_path):
 
 
 def test_a_fresh_process_that_cannot_fork_either_does_the_search_itself(tmp_path):
-    printed = run(with_suite(tmp_path, FOREIGN_THREAD), "--leto-races", "-k", RACE)
+    printed = run(with_suite(tmp_path, FOREIGN_THREAD), "--leto-races", UNCONFINED, "-k", RACE)
 
     assert "1 searched (1 with a race)" in printed
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.leto_sim.races.running import run, with_suite
+from tests.leto_sim.races.running import UNCONFINED, run, with_suite
 
 pytestmark = pytest.mark.extended
 
@@ -75,7 +75,7 @@ def test_each_worker_searches_with_its_own_django_database_and_removes_it(
     (tmp_path / "settings.py").write_text(SETTINGS)
     plugins = *XDIST, f"-n{workers}", "-p", "pytest_django.plugin", "--ds=settings"
     # Django leaves the connection of a thread that has ended to the garbage collector.
-    options = *SHORT_SEARCH, *plugins, "-Wignore::ResourceWarning"
+    options = *SHORT_SEARCH, UNCONFINED, *plugins, "-Wignore::ResourceWarning"
 
     printed = run(with_suite(tmp_path, DJANGO_TESTS), *options, "test_it.py::test_orders")
 
@@ -110,7 +110,7 @@ class TestExtension:
         twice(int)
 """
 
-    printed = run(with_suite(tmp_path, addition), *SHORT_SEARCH, "-kuses_it")
+    printed = run(with_suite(tmp_path, addition), *SHORT_SEARCH, UNCONFINED, "-kuses_it")
 
     assert "2 searched (0 with a race)" in printed
     assert [] == list(tmp_path.glob("database*"))

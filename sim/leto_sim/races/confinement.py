@@ -1,0 +1,85 @@
+"""The confinement of a child process, and the settings with which ordinary code works within it.
+
+Landlock cannot tell a new file from an older one. So the process may write only in its job's
+directory, and whatever Python and common libraries write on their own is moved there.
+"""
+
+import ctypes
+import mmap
+import multiprocessing.heap
+import multiprocessing.synchronize
+import os
+import re
+import shutil
+import sqlite3
+import sys
+import tempfile
+from _multiprocessing import SemLock  # type: ignore[import-not-found]  # it has no stubs
+from contextlib import closing, suppress
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Final
+
+from leto_sim.races import landlock
+
+_MAP_FIXED: Final = 0x10
+_SEMAPHORE_BYTES: Final = 128  # `sem_t` is at most this large, with glibc and with musl
+# A line of /proc/self/maps, for a writable shared mapping: its addresses, offset and path.
+_SHARED_MAPPING: Final = re.compile(rb"(?m)^(\w+)-(\w+) rw-s (\w+) \S+ \d+ +(/.*)$")
+
+
+def confine(directory: Path) -> None:
+    """Permanently keep this process, with its C code, from servers and from all other directories.
+
+    Raises:
+        OSError: That has failed, so no test may be repeated.
+    """
+    temporary = directory / "temp"
+    temporary.mkdir()
+    _make_mappings_private()
+    landlock.confine_to(directory)
+    sys.dont_write_bytecode = True
+    tempfile.tempdir = os.environ["TMPDIR"] = str(temporary)
+    with closing(sqlite3.connect(":memory:")) as connection:  # SQLite reads TMPDIR only once
+        quoted = str(temporary).replace("'", "''")
+        connection.execute(f"pragma temp_store_directory = '{quoted}'")
+    # `multiprocessing` would create files in /dev/shm, where other programs keep theirs.
+    multiprocessing.heap.Arena._dir_candidates = []  # type: ignore[attr-defined]  # noqa: SLF001
+    vars(multiprocessing.synchronize)["_multiprocessing"] = SimpleNamespace(SemLock=_new_semaphore)
+    if "hypothesis" in sys.modules:
+        _move_files_of_hypothesis(directory / "hypothesis")
+
+
+def _move_files_of_hypothesis(directory: Path) -> None:
+    """Give Hypothesis another directory for its caches, and let it store no example."""
+    from hypothesis import configuration, database  # noqa: PLC0415 - it is optional
+
+    with suppress(AttributeError, OSError):  # it then needs seconds to compute these tables again
+        tables = configuration.storage_directory("unicode_data").path
+        shutil.copytree(tables, directory / tables.name)
+    configuration.set_hypothesis_home_dir(directory)
+    for name in ("delete", "move", "save"):  # a test's settings have stored the former path
+        setattr(database.DirectoryBasedExampleDatabase, name, lambda *_: None)
+
+
+def _make_mappings_private() -> None:
+    """Map each file that is mapped for writing again, so that changes stay in this process."""
+    map_file = ctypes.CDLL(None).mmap
+    map_file.restype = ctypes.c_size_t
+    map_file.argtypes = ctypes.c_size_t, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_long
+    access, flags = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_PRIVATE | _MAP_FIXED
+    for *numbers, name in _SHARED_MAPPING.findall(Path("/proc/self/maps").read_bytes()):
+        start, end, offset = (int(number, 16) for number in numbers)
+        if (path := Path(os.fsdecode(name))).is_file():  # neither a device, nor deleted
+            with path.open("rb") as file:
+                if map_file(start, end - start, access, flags, file.fileno(), offset) != start:
+                    raise OSError(f"{path} is mapped for writing")
+
+
+def _new_semaphore(kind: int, value: int, value_max: int, *_name: object) -> object:
+    """Return a `SemLock` in ordinary memory. It lasts as long as the process."""
+    libc = ctypes.CDLL(None)
+    libc.malloc.restype = ctypes.c_void_p
+    address = libc.malloc(_SEMAPHORE_BYTES)
+    libc.sem_init(ctypes.c_void_p(address), 0, value)
+    return SemLock._rebuild(address, kind, value_max, None)  # noqa: SLF001
