@@ -14,5 +14,5 @@ Reading order:
 - `topology` lists the nodes and the leader for clients. `cluster_commands` and `sentinel_commands`
   present that list in the formats of Redis Cluster and Redis Sentinel. `shard_view` has its types.
 
-`embedder` describes a library that embeds the node.
+`embedder` describes a library that embeds the node, and `object_status` a replicated object.
 """
