@@ -243,7 +243,7 @@ def test_own_bytecode_and_a_race(counter):
     twice(counter.add)
     assert 2 == counter.total
 
-@settings(max_examples=2, deadline=None)
+@settings(max_examples=2, deadline=None, phases=["reuse", "generate"])  # "explain" runs git
 @given(strategies.integers())
 def test_own_examples_and_a_race(number):
     counter = Counter()
