@@ -1,7 +1,8 @@
 """Build the documentation site as a folder of static files, build/site: `make docs`.
 
-The build fails on a broken link, a mermaid block, and a public name without documentation. The site
-loads nothing from other hosts, and its search also works when the pages are opened as local files.
+The build fails on a broken link, a mermaid block, a list that differs from its source, and a public
+name without documentation. The site loads nothing from other hosts, and its search also works when
+the pages are opened as local files.
 """
 
 import json
@@ -16,11 +17,21 @@ import tomli_w
 
 from tools.playground.build import build as build_playground
 from tools.site.api import SOURCE_ROOTS, write_api_pages
+from tools.site.lists import find_changed_list
 from tools.site.pages import ROOT, copy_pages, read_navigation
 
 HERE: Final = Path(__file__).resolve().parent
 WORK: Final = ROOT / "build" / "site-sources"
 TARGET: Final = ROOT / "build" / "site"
+_API_NAME_LEVEL: Final = 2  # of the heading of a class or function
+_PLAYGROUND_ITEM: Final = {
+    "location": "playground/index.html",
+    "level": 1,
+    "title": "Playground",
+    "text": "<p>Three real servers in a web page, with short lessons about Raft.</p>",
+    "path": ["Start"],
+    "tags": [],
+}
 
 
 def build() -> Path:
@@ -28,7 +39,7 @@ def build() -> Path:
     shutil.rmtree(WORK, ignore_errors=True)
     shutil.rmtree(TARGET, ignore_errors=True)
     sources = WORK / "docs"
-    copy_pages(sources)
+    texts = copy_pages(sources)
     parts = read_navigation()
     parts["Start"].insert(2, {"Playground": "playground/index.html"})
     parts["API"] += write_api_pages(sources)
@@ -48,20 +59,34 @@ def build() -> Path:
     )
     if generator.returncode:
         raise SystemExit(generator.returncode)
-    _rank_api_below_manual(WORK / "site")
+    _check_lists(texts, WORK / "site")
+    _adjust_search_index(WORK / "site")
     return (WORK / "site").rename(TARGET)
 
 
-def _rank_api_below_manual(site: Path) -> None:
-    """Move the API's names from the titles of the search index into its texts.
+def _check_lists(texts: dict[Path, str], site: Path) -> None:
+    problems = []
+    for page, text in texts.items():
+        html = page.with_name("index.html") if page.stem == "README" else page.with_suffix(".html")
+        if problem := find_changed_list(text, (site / html).read_text()):
+            problems.append(f"{page}: {problem}")
+    if problems:
+        raise SystemExit("\n".join(problems))
 
-    The search lists all matches in a title first, and the generator ignores a page's `boost`.
+
+def _adjust_search_index(site: Path) -> None:
+    """Add the playground, and list each member of a class under the name of that class.
+
+    The search shows all matches in a title first, so hundreds of members would hide the manual.
     """
     index = json.loads((site / "search.json").read_text())
+    items = [_PLAYGROUND_ITEM]
     for item in index["items"]:
-        if item["location"].startswith("api/"):
-            item["text"] = f"<p>{item['title']}</p> {item['text']}"
-            item["title"], item["path"] = "API reference", []
+        if item["location"].startswith("api/") and item["level"] > _API_NAME_LEVEL:
+            items[-1]["text"] += f" <p>{item['title']}</p> {item['text']}"
+        else:
+            items.append(item)
+    index["items"] = items
     (site / "search.json").write_text(json.dumps(index))
     (site / "search.js").write_text(f"var __index = {json.dumps(index)};")  # for local files
 

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from tools.site.lists import adapt_lists
+
 ROOT: Final = Path(__file__).resolve().parents[2]
 DOCS: Final = ROOT / "docs"
 CONTENTS: Final = DOCS / "README.md"
@@ -28,8 +30,13 @@ _MERMAID: Final = re.compile(r"^ *(?:```|~~~)+ *mermaid", re.MULTILINE)
 _LANGUAGES: Final = {".py": "python", ".yaml": "yaml", ".json": "json", ".service": "ini"}
 
 
-def copy_pages(target: Path) -> None:
-    """Copy the README, the manual and every file that they link to into `target`."""
+def copy_pages(target: Path) -> dict[Path, str]:
+    """Copy the README, the manual and every file that they link to into `target`.
+
+    Returns:
+        The CommonMark text of each page, by its path within `target`.
+    """
+    texts = {}
     shutil.copytree(DOCS / "images", target / "images")
     pending = [ROOT / "README.md", *sorted(DOCS.rglob("*.md"))]
     while pending:
@@ -48,7 +55,9 @@ def copy_pages(target: Path) -> None:
         else:
             text = _render_source_files(source)
         page.parent.mkdir(parents=True, exist_ok=True)
-        page.write_text(text)
+        page.write_text(adapt_lists(text))
+        texts[page.relative_to(target)] = text
+    return texts
 
 
 def read_navigation() -> dict[str, Navigation]:
