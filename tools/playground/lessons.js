@@ -1,6 +1,7 @@
 // The lessons. Each begins with a new cluster of three healthy servers, made from the lesson's seed.
 // A task is done when its function returns true. The function gets the cluster's state, and an object
-// in which the lesson keeps notes. With `pausedTasks`, time stands still during the first tasks.
+// in which the lesson keeps notes. An instruction can be such a function too; it gets the state only
+// while its task is the current one. With `pausedTasks`, time stands still during the first tasks.
 
 const running = (cluster) => cluster.nodes.filter((node) => node.up);
 const leaderOf = (cluster) => running(cluster).filter((node) => node.role === "leader")
@@ -15,6 +16,14 @@ function hasLostFollower(cluster, notes) {
   notes.roles = { ...notes.roles, ...Object.fromEntries(running(cluster).map(({ name, role }) => [name, role])) };
   const stopped = cluster.nodes.filter((node) => !node.up);
   return stopped.length === 1 && notes.roles[stopped[0].name] === "follower";
+}
+
+/** Returns the instruction of lesson 4 that needs a new leader, or a way on if none can come. */
+function askForWriteAtNewLeader(cluster, notes) {
+  const leader = cluster && leaderOf(cluster);
+  if (!leader || leader.isCutOff) return "Wait for a new leader, and type at that server: set size big";
+  if (leader.name !== notes.oldLeader) return `${leader.name} is the new leader. At ${leader.name}, type: set size big`;
+  return `The network is repaired, so ${leader.name} still leads, and no other server will. Press “Restart the lesson”, and leave the leader cut off for longer.`;
 }
 
 const LESSONS = [
@@ -37,7 +46,7 @@ const LESSONS = [
         return replies(cluster, /^set greeting /i).some(isOk);
       }],
       ["Kill the leader.", (cluster, notes) => !running(cluster).some((node) => node.name === notes.oldLeader)],
-      ["Wait for a new leader, and type there: get greeting", (cluster) => (
+      ["Wait for a new leader, and type at that server: get greeting", (cluster) => (
         replies(cluster, /^get greeting$/i).some((reply) => reply.text.startsWith('"')))],
       ["Start the old leader again.", (cluster) => running(cluster).length >= 3],
     ],
@@ -51,7 +60,7 @@ const LESSONS = [
         hasLostFollower(cluster, notes) && replies(cluster, /^set /i).some(isOk))],
       ["Kill the other follower. At the last server, type: set a 2", (cluster) => (
         running(cluster).length === 1 && replies(cluster, /^set /i).some(isError))],
-      ["Start one server, wait for a leader, and type there: set a 3", (cluster) => (
+      ["Start one server, wait for a leader, and type at the leader: set a 3", (cluster) => (
         running(cluster).length >= 2 && replies(cluster, /^set /i).some(isOk))],
     ],
     end: "A server that is alone cannot know whether the others are dead or only cut off. In the second case they can elect a leader and accept other writes. So one server alone never answers a write with OK.",
@@ -67,9 +76,9 @@ const LESSONS = [
       }],
       ["At the same server, type: set color red", (cluster, notes) => (
         cluster.replies.some(({ node, line }) => node === notes.oldLeader && /^set color /i.test(line ?? "")))],
-      ["Wait for a new leader, and type there: set size big", (cluster, notes) => (
+      [askForWriteAtNewLeader, (cluster, notes) => (
         replies(cluster, /^set size /i).some((reply) => reply.node !== notes.oldLeader && isOk(reply)))],
-      ["Wait for the old leader's error. Then press “Repair the network”, and type there: get color", (cluster, notes) => (
+      [(_, { oldLeader = "the old leader" }) => `Wait for the error at ${oldLeader}. Then press “Repair the network”, and type at ${oldLeader}: get color`, (cluster, notes) => (
         replies(cluster, /^get color$/i).some((reply) => reply.node === notes.oldLeader && !isError(reply)))],
     ],
     end: "The old leader appended the write to its log, but could not commit it, and the new leader's entries replaced it. UNKNOWN means that a server cannot tell whether a write will take effect. A write that was answered with OK is never lost.",
@@ -79,10 +88,8 @@ const LESSONS = [
     text: "Each server keeps a list of all writes, the log; the table at the bottom shows it. A log that only grows would fill the disk. So a server saves a copy of its data, a snapshot, and deletes old entries.",
     tasks: [
       ["Kill a follower.", hasLostFollower],
-      ["At the leader, type “incr n” eight times. The ↑ key repeats a command.", (cluster, notes) => {
-        notes.count = (notes.count ?? 0) + replies(cluster, /^incr /i).filter((reply) => !isError(reply)).length;
-        return notes.count >= 8;
-      }],
+      ["At the leader, type “incr n” until its log is eight entries longer than the follower's. The ↑ key repeats a command. Commands that arrive together share one entry.", (cluster) => (
+        cluster.nodes.some((node) => !node.up && leaderOf(cluster)?.commitIndex >= node.lastIndex + 8))],
       ["Press “Snapshot” at the leader. Its oldest entries disappear.", (cluster, notes) => {
         const stopped = cluster.nodes.find((node) => !node.up);
         notes.stopped = stopped?.name;

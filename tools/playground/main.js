@@ -29,10 +29,20 @@ worker.onmessage = ({ data }) => {
   if (data.files) showFiles(data.node, JSON.parse(data.files));
   if (data.history) open(data.history, "_blank", "noopener");
   if (data.visit) copyLink(data.visit);
+  if (data.isLinkDamaged) beginLesson(lessonIndex);
   if (data.notice) showNotice(data.notice);
+  if (data.failure) showFailure(data.failure);
 };
+worker.onerror = () => showFailure("The playground's program could not be loaded.");
+
+function showFailure(text) {
+  if (location.protocol === "file:") return;
+  $("progress").hidden = true;
+  $("loading-text").textContent = `${text} Reload the page to try again.`;
+}
 
 function showProgress({ progress, text }) {
+  if ($("progress").hidden) return;  // other downloads go on after one has failed
   $("progress").value = progress;
   $("loading-text").textContent = text;
 }
@@ -61,11 +71,12 @@ function receiveState(cluster) {
   states = [...states.slice(1 - STATES_MAX), cluster];
 
   updateMessages(cluster.messages);
-  showServers(cluster);
+  showServers(pastState ?? cluster);
   cluster.replies.forEach(showReply);
   showSimulatorControls(cluster);
   if (previous) {  // the first state of a linked visit has replies that have counted already
     checkTask(cluster);
+    showInstructions(cluster);
     return;
   }
   $("loading").hidden = true;
@@ -108,6 +119,7 @@ function beginLesson(index) {
   [states, pastState] = [[], null];
   messages.clear();
   removeCards();
+  $("notice").hidden = true;
   if (LESSONS[index].pausedTasks) setSpeed("step");
   else if (speed === "step") setSpeed("full");
   worker.postMessage({ restart: LESSONS[index].seed ?? 1, generation });
@@ -120,8 +132,16 @@ function openLesson(index) {
   $("lesson-title").textContent = `${index + 1}. ${title}`;
   $("lesson-text").textContent = text;
   $("lesson-end").textContent = end;
-  $("tasks").replaceChildren(...tasks.map(([instruction]) => createElement("li", instruction)));
+  $("tasks").replaceChildren(...tasks.map(() => createElement("li")));
+  showInstructions();
   showLessonProgress();
+}
+
+function showInstructions(cluster) {
+  LESSONS[lessonIndex].tasks.forEach(([instruction], index) => {
+    const current = index === taskIndex ? cluster : undefined;
+    setText($("tasks").children[index], typeof instruction === "string" ? instruction : instruction(current, notes));
+  });
 }
 
 function showLessonProgress() {
@@ -183,7 +203,7 @@ function showMessage({ offsetX, offsetY }) {
 
 async function copyLink(visit) {
   const lesson = { lesson: lessonIndex + 1, task: taskIndex, notes: JSON.stringify(notes), speed };
-  location.hash = new URLSearchParams({ ...lesson, ...visit }).toString();
+  history.replaceState(null, "", `#${new URLSearchParams({ ...lesson, ...visit })}`);
   try { await navigator.clipboard.writeText(location.href); } catch { return; }  // the address bar has it
   $("share").textContent = "Copied";
   setTimeout(() => { $("share").textContent = "Copy link"; }, 1500);
@@ -214,7 +234,10 @@ for (const button of document.querySelectorAll("[name=speed]")) {
 $("past").addEventListener("input", () => {
   setSpeed("step");
   pastState = states.slice(0, -1)[$("past").value] ?? null;
+  showServers(pastState ?? states.at(-1));
 });
+// A link that is pasted into this tab differs only after the "#", so the browser does not load it.
+addEventListener("popstate", () => location.reload());
 
 /** Continues the lesson of the page's address, at the task and the speed that were copied. */
 function openLink(link) {

@@ -3,15 +3,11 @@
 const TERMINAL_LINES_MAX = 300;
 const cards = new Map();  // server name -> its card and its tab
 
+/** Shows a state on the cards. A hidden card keeps its terminal, since the slider may bring it back. */
 function showServers(cluster) {
-  for (const [name, { card, tab }] of cards) {
-    if (cluster.nodes.some((node) => node.name === name)) continue;
-    card.remove();
-    tab.remove();
-    cards.delete(name);
-  }
   cluster.nodes.forEach(showServer);
-  if (!document.querySelector(".server.selected")) selectCard((leaderOf(cluster) ?? cluster.nodes[0]).name);
+  for (const [name, { card, tab }] of cards) card.hidden = tab.hidden = !nodeNamed(cluster, name);
+  if (!document.querySelector(".server.selected:not([hidden])")) selectCard((leaderOf(cluster) ?? cluster.nodes[0]).name);
 }
 
 function showServer(node) {
@@ -93,7 +89,7 @@ function print(name, text, className = "") {
 
 /** Prints a reply, or a line that the visitor has typed. */
 function showReply({ node, line, text, wire: [sent, received] = [] }) {
-  if (!cards.has(node)) return;  // the server has left
+  if (!cards.has(node)) return;  // the server has left before a linked visit was shown
   if (line !== undefined) {
     print(node, `${node}> ${line}`, "command");
     return;
@@ -106,7 +102,7 @@ function showReply({ node, line, text, wire: [sent, received] = [] }) {
 function showFiles(name, files) {
   $("files-title").textContent = `The files of ${name}`;
   $("files-list").replaceChildren(...files.flatMap(([file, size, bytes]) => [
-    createElement("p", `${file} has ${size.toLocaleString("en")} bytes. It ends with:`),
+    createElement("p", `${file} has ${size.toLocaleString("en")} bytes. ${bytes ? "Its content ends with:" : "It has no content yet."}`),
     createElement("pre", bytes),
   ]));
   $("files").showModal();

@@ -14,12 +14,18 @@ let speed = "full", advancedAt = 0, reportedAt = 0;
 async function download() {
   const whole = Object.values(FILES).reduce((sum, size) => sum + size, 0), done = {};
   await Promise.all(Object.keys(FILES).map(async (name) => {
-    const reader = (await fetch(name)).body.getReader();
-    done[name] = 0;
-    for (let part = await reader.read(); !part.done; part = await reader.read()) {
-      done[name] += part.value.length;
-      const sum = Object.values(done).reduce((one, other) => one + other, 0);
-      postMessage({ progress: Math.min(80, 80 * sum / whole), text: "Downloading Python and Leto…" });
+    try {
+      const response = await fetch(name);
+      if (!response.ok) throw new Error(`HTTP status ${response.status}`);
+      const reader = response.body.getReader();
+      done[name] = 0;
+      for (let part = await reader.read(); !part.done; part = await reader.read()) {
+        done[name] += part.value.length;
+        const sum = Object.values(done).reduce((one, other) => one + other, 0);
+        postMessage({ progress: Math.min(80, 80 * sum / whole), text: "Downloading Python and Leto…" });
+      }
+    } catch (error) {
+      throw new Error(`the download of ${name} has failed (${error.message})`);
     }
   }));
 }
@@ -35,7 +41,7 @@ async function begin(address) {
   try {
     replay(python, new URLSearchParams(address));
   } catch {
-    postMessage({ notice: "This link is damaged, so the playground starts from the beginning." });
+    postMessage({ isLinkDamaged: true, notice: "This link is damaged, so the lesson starts from the beginning." });
     playground = Playground(1);
   }
   advancedAt = performance.now();
@@ -43,6 +49,7 @@ async function begin(address) {
 }
 
 function replay(python, link) {
+  if (link.has("task") && !link.has("do")) throw new Error("the end of the link is missing");
   const actions = JSON.parse(link.get("do") ?? "[]"), version = link.get("version") ?? VERSION;
   playground = Playground(Number(link.get("seed") ?? 1));
   if (version !== VERSION)
@@ -66,8 +73,12 @@ function report() {
   postMessage({ state: playground.state(), generation });
 }
 
+const lastLineOf = (error) => error.message.trim().split("\n").pop();
+
 self.onmessage = ({ data }) => {
-  if (data.begin !== undefined) begin(data.begin).catch((error) => postMessage({ notice: String(error) }));
+  if (data.begin !== undefined) {
+    begin(data.begin).catch((error) => postMessage({ failure: `The playground cannot start: ${lastLineOf(error)}.` }));
+  }
   if (data.speed) speed = data.speed;
   if (!playground) return;
   try {
@@ -87,6 +98,6 @@ self.onmessage = ({ data }) => {
       postMessage({ visit: { version: VERSION, seed: playground.seed, steps: playground.step_count, do: playground.link() } });
     }
   } catch (error) {
-    postMessage({ notice: String(error).trim().split("\n").pop() });
+    postMessage({ notice: lastLineOf(error) });
   }
 };

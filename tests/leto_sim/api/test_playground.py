@@ -106,6 +106,42 @@ def test_an_action_that_is_not_possible_says_why_and_is_not_recorded():
     assert [("remove", "id3")] == [action for _, action in visit.actions]
 
 
+def test_an_action_without_a_visible_effect_says_what_it_does():
+    visit = Playground()
+    away, other = [node.name for node in visit.nodes if node.name != visit.leader.name]
+    for action in ("slow disk", away), ("snapshot", other), ("kill", away), ("remove", other):
+        visit.do(action)
+
+    story = " ".join(json.loads(visit.state())["sentences"])
+
+    assert f"The disk of {away} stalls for 5 seconds" in story
+    assert f"{other} saves a snapshot" in story
+    assert f"The removal of {other} waits" in story
+    assert f"Missing: {away}." in story
+
+
+def test_a_server_that_is_cut_off_has_no_link_to_a_new_one():
+    visit = Playground()
+    away = next(node.name for node in visit.nodes if node.name != visit.leader.name)
+    visit.do(("cut off", away))
+
+    visit.do(("add",))
+
+    assert [away, "id4"] in json.loads(visit.state())["cuts"]
+    visit.do(("reconnect", away))
+    assert [] == json.loads(visit.state())["cuts"]
+
+
+def test_the_files_end_with_the_last_write():
+    visit = Playground()
+    visit.do(("type", visit.leader.name, "set greeting hello"))
+    visit.advance(200_000, steps_max=100_000)
+
+    tails = [bytes.fromhex(tail) for _, _, tail in json.loads(visit.files(visit.leader.name))]
+
+    assert any(b"hello" in tail for tail in tails)
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("kill_after_us", [0, 1_234_000])
 def test_slow_motion_shows_a_candidate_for_a_second_or_more(kill_after_us):

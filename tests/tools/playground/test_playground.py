@@ -100,6 +100,9 @@ class Visitor:
         names = self.page.locator(".server h3").all_inner_texts()
         return [name for name in names if name != leader]
 
+    def is_asked(self, instruction):
+        expect(self.page.locator("#tasks .now")).to_contain_text(instruction, timeout=PATIENCE_MS)
+
     def has_done(self, tasks):
         expect(self.page.locator("#tasks li.done")).to_have_count(tasks, timeout=PATIENCE_MS)
 
@@ -209,10 +212,43 @@ def test_lesson_4_a_write_without_an_answer(visitor):
         again.type(leader, "set color red", "(error) UNKNOWN")
     visitor.type(leader, "set color red", "(error) UNKNOWN")
     visitor.page.get_by_label("Fast").check()
-    visitor.type(visitor.leader(but=leader), "set size big", "OK")
+    new_leader = visitor.leader(but=leader)
+    visitor.is_asked(f"At {new_leader}, type: set size big")
+    visitor.type(new_leader, "set size big", "OK")
+    visitor.is_asked(f"type at {leader}: get color")
     repair(visitor)
     visitor.type(leader, "get color", "(nil)")
     visitor.has_done(4)
+
+
+def test_lesson_4_offers_a_way_on_if_the_network_is_repaired_too_early(visitor):
+    leader = begin(visitor, 4)
+    visitor.press(leader, "Cut off")
+    visitor.has_done(1)
+    repair(visitor)
+
+    visitor.type(leader, "set color red", "OK")
+
+    visitor.is_asked("Restart the lesson")
+    visitor.choose("Fast")
+
+
+def test_lesson_5_counts_entries_and_not_commands(visitor):
+    leader = begin(visitor, 5)
+    visitor.press(visitor.followers()[0], "Kill")
+    visitor.has_done(1)
+    visitor.choose("Paused")
+    for _ in range(8):
+        visitor.type(leader, "incr n")
+    visitor.choose("Fast")
+    visitor.type(leader, "get n", '"8"')
+
+    visitor.has_done(1)
+    for number in range(9, 16):
+        visitor.type(leader, "incr n", f"(integer) {number}")
+    visitor.has_done(2)
+    visitor.press(leader, "Snapshot")
+    visitor.has_done(3)
 
 
 def test_lesson_5_catch_up_from_a_snapshot(visitor):
@@ -254,6 +290,52 @@ def test_a_violation_disables_the_controls_and_is_in_the_link(visitor):
     with visitor.link() as again:
         assert again.page.locator("#violation").is_visible()
         again.has_done(3)
+
+
+def test_a_link_opens_in_a_tab_that_shows_the_playground_and_a_damaged_one_ticks_no_task(visitor):
+    leader = begin(visitor, 2)
+    visitor.type(leader, "set greeting hello", "OK")
+    visitor.has_done(1)
+    earlier_url = visitor.page.url
+    visitor.click("Copy link")
+    visitor.page.wait_for_url(lambda url: url != earlier_url)
+    link = visitor.page.url
+
+    with visitor.page.context.new_page() as page:
+        again = Visitor(page, link[:-20])
+        expect(page.locator("#notice")).to_contain_text("This link is damaged")
+        again.has_done(0)
+        begin(again, 3)
+        expect(page.locator("#notice")).to_be_hidden()
+
+        page.goto(link)
+        again.has_done(1)
+        again.type(again.leader(), "get greeting", '"hello"')
+
+
+def test_a_failed_download_is_named(visitor, address):
+    with visitor.page.context.browser.new_context() as context:
+        context.route("**/leto.zip", lambda route: route.abort())
+        page = context.new_page()
+
+        page.goto(address)
+
+        text = page.locator("#loading-text")
+        expect(text).to_contain_text("the download of leto.zip has failed", timeout=PATIENCE_MS)
+        expect(text).to_contain_text("Reload the page")
+
+
+def test_the_cards_show_the_time_of_the_slider(visitor):
+    leader = begin(visitor, 1)
+    visitor.waits(1)
+    visitor.press(leader, "Kill")
+    visitor.leader(but=leader)
+
+    visitor.page.get_by_label("Look back in time").fill("0")
+
+    expect(visitor.server(leader)).to_have_attribute("data-role", "leader")
+    visitor.choose("Fast")
+    expect(visitor.server(leader)).to_have_attribute("data-role", "down")
 
 
 def test_a_removed_server_loses_its_card(visitor):

@@ -77,7 +77,8 @@ class Playground(SimulatedCluster):
         self.actions: list[tuple[int, Action]] = []
         self._failure: RunResult | None = None
         self._terminals: dict[str, Terminal] = {}
-        self._reconnectors: dict[str, Callable[[], None]] = {}  # for each server that is cut off
+        # For each server that is cut off, the functions that restore its links.
+        self._reconnectors: dict[str, list[Callable[[], None]]] = {}
         self._leaving: str | None = None  # the server whose removal is under way
         self._clock_us: float = self.now_us  # unlike `now_us`, it also moves between two steps
         self._voting_until_us = 0
@@ -212,9 +213,9 @@ class Playground(SimulatedCluster):
             "reconnect": self._reconnect,
             "mend": self._repair_network,
             "reset": self._reset_connection,
-            "slow disk": lambda name: self.stall_disk(name, _SLOW_DISK_US),
-            "snapshot": self.take_snapshot,
-            "add": self.add_node,
+            "slow disk": self._slow_disk,
+            "snapshot": self._snapshot,
+            "add": self._add,
             "remove": self._remove,
             "toggle faults": self._toggle_random_faults,
             "plant bug": self._plant_bug,
@@ -236,27 +237,67 @@ class Playground(SimulatedCluster):
         self._terminals.pop(name).write("^C")
         self._servers.clients[f"terminal of {name}"].kill()
 
+    def _slow_disk(self, name: str) -> None:
+        self.stall_disk(name, _SLOW_DISK_US)
+        self._sentences.append(
+            f"The disk of {name} stalls for {_SLOW_DISK_US // SECOND} seconds, and stores no new"
+            " entries until then."
+        )
+
+    def _snapshot(self, name: str) -> None:
+        self.take_snapshot(name)
+        self._sentences.append(
+            f"{name} saves a snapshot, and keeps its last {_CONFIG.trailing_entries} entries for"
+            " servers that are slightly behind."
+        )
+
+    def _add(self) -> None:
+        self.add_node()
+        name = self._names[-1]
+        for cut_off_name, reconnectors in self._reconnectors.items():
+            reconnectors.append(self._sever_links(cut_off_name, [name]))
+        self._sentences.append(f"{name} asks to join the cluster.")
+
     def _remove(self, name: str) -> None:
         self.remove_node(name)
         self._leaving = name
-        self._sentences.append(f"The cluster is asked to remove {name}.")
+        absent = [
+            node.name
+            for node in self.nodes
+            if node.name != name and (not node.is_running or node.name in self._reconnectors)
+        ]
+        others_count = len(self._names) - 1
+        has_majority = 2 * (others_count - len(absent)) > others_count
+        self._sentences.append(
+            f"The cluster is asked to remove {name}."
+            if has_majority
+            else f"The removal of {name} waits until a majority of the other servers is running"
+            f" and connected. Missing: {', '.join(absent)}."
+        )
 
     def _cut_off(self, name: str) -> None:
         if name not in self._reconnectors:
             others = [other for other in self._names if other != name]
-            links = [link for other in others for link in ((name, other), (other, name))]
-            self._reconnectors[name] = self.sever(links)
+            self._reconnectors[name] = [self._sever_links(name, others)]
         self._sentences.append(f"{name} is cut off from the other servers.")
 
+    def _sever_links(self, name: str, others: Sequence[str]) -> Callable[[], None]:
+        """Cut both directions between a server and others; return the function that undoes it."""
+        return self.sever([link for other in others for link in ((name, other), (other, name))])
+
     def _reconnect(self, name: str) -> None:
-        if reconnect := self._reconnectors.pop(name, None):
-            reconnect()
+        if name in self._reconnectors:
+            self._restore_links(name)
             self._sentences.append(f"{name} is connected again.")
 
     def _repair_network(self) -> None:
-        while self._reconnectors:
-            self._reconnectors.popitem()[1]()
+        for name in reversed(list(self._reconnectors)):
+            self._restore_links(name)
         self._sentences.append("The network is repaired.")
+
+    def _restore_links(self, name: str) -> None:
+        for reconnect in self._reconnectors.pop(name):
+            reconnect()
 
     def _reset_connection(self, name: str, other_name: str) -> None:
         """Break the connection between two servers, which loses the messages on their way."""
@@ -389,11 +430,13 @@ class Playground(SimulatedCluster):
                 yield {"id": position, "hasArrived": bool(flight.arrivals)}
 
     def files(self, name: str) -> str:
-        """Return the name, size and last bytes of each of a node's files, as JSON."""
+        """Return the name, size and last bytes of each of a node's files, as JSON.
+
+        The log's files are filled with zeros in advance, so zeros at the end are left out.
+        """
         directory = self._nemesis.machine(name).directory
-        return json.dumps(
-            [
-                [file.name, file.size_bytes, directory.read(file.name)[-_FILE_TAIL_BYTES:].hex(" ")]
-                for file in directory.listing()
-            ]
-        )
+        files = []
+        for file in directory.listing():
+            content = directory.read(file.name).rstrip(b"\0")
+            files.append([file.name, file.size_bytes, content[-_FILE_TAIL_BYTES:].hex(" ")])
+        return json.dumps(files)
