@@ -14,11 +14,10 @@ from benchmarks.speed.search import OWN_TOOLS, PEERS, REAL_BUGS, Comparison, Sea
 from benchmarks.speed.sessions import Sessions, Timing
 from benchmarks.speed.throughput import ETCD, LETO, ONE_KEY
 from benchmarks.support.picture import Bar, picture
-from benchmarks.support.report import REDIS, markdown_table, middle, seconds, with_range
+from benchmarks.support.report import REDIS, markdown_table, seconds, with_range
 
 Result = Mapping[str, Any]
 Rounds = Mapping[str, Sequence[float]]  # for each system, its value in each round
-_Row = tuple[str, str, str]  # of the README's table
 
 _LOSSES: Final = {
     "killed": "killed (`kill -9`)",
@@ -39,6 +38,7 @@ _TOOL_NAMES: Final = {
 }
 _COMPLETE_VERDICTS: Final = {"fails", "passes", "notice", "limit"}
 _PROSE_COLUMNS: Final = 100
+_WHOLE_RATIO_MIN: Final = 10
 
 
 @attrs.frozen(kw_only=True)
@@ -247,14 +247,10 @@ def _database(database: Result) -> list[str]:
     return [*chart, *markdown_table(headings, rows)]
 
 
-def _call_costs(calls: Result) -> tuple[str, str]:
-    """Return the processor time of a call, and its ratio to PySyncObj's."""
-    times_us = {one["library"]: [s * 1e6 for s in one["call_s"]] for one in calls["times"]}
-    return f"{_typical(times_us['leto'])} µs", with_range(_ratios(times_us, "leto", "pysyncobj"))
-
-
 def _objects(calls: Result) -> list[str]:
-    row = ["Processor time of a call", *_call_costs(calls)]
+    times_us = {one["library"]: [s * 1e6 for s in one["call_s"]] for one in calls["times"]}
+    ratios = with_range(_ratios(times_us, "leto", "pysyncobj"))
+    row = ["Processor time of a call", f"{_typical(times_us['leto'])} µs", ratios]
     return markdown_table(("", LETO, "Leto / PySyncObj"), [row])
 
 
@@ -316,74 +312,55 @@ def _simulation(hosts: Result) -> list[str]:
 
 
 def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
-    """Return the README's table."""
-    rows = [*_server_rows(results), *_library_rows(results)]
-    introduction = f"Leto {header.release} (`{header.commit}`), compiled, with all nodes and clients on one machine:"
-    lines = [f"| {' | '.join(row)} |" for row in rows]
-    return [introduction, "", "| What | Leto | Compared with |", "|---|---|---|", *lines]
+    """Return the README's table, in which a higher ratio is always better."""
+    requests, gaps_s = _request_rates(results["throughput"]), results["gaps"]["gaps_s"]
+    writes, reads = requests["SET, 50 clients"], requests["GET, 50 clients"]
+    transactions = _database_rates(results["database_peers"])["24 transactions, different pages"]
+    calls_s = {one["library"]: one["call_s"] for one in results["replicated_calls"]["times"]}
+
+    def row(job: str, peer: str, ratios: Sequence[float]) -> str:
+        ratio = median(ratios)
+        return f"| {job} | {peer} | {ratio:.{2 if ratio < _WHOLE_RATIO_MIN else 0}f} |"
+
+    def failover(loss: str) -> list[float]:
+        return [median(gaps_s[loss][ETCD]) / median(gaps_s[loss][LETO])]
+
+    return [
+        *_paragraph(
+            f"These are for Leto {header.release} (`{header.commit}`), compiled, with all nodes and"
+            " clients on one machine. Above 1, Leto is faster."
+        ),
+        "",
+        "| Job | Peer | Leto's speed / the peer's |",
+        "|---|---|---:|",
+        row("Writes of 50 clients", "etcd", _ratios(writes, ONE_KEY, ETCD)),
+        row("Reads of 50 clients", "etcd", _ratios(reads, ONE_KEY, ETCD)),
+        row("Writes of one client", "etcd", _ratios(requests["SET, 1 client"], ONE_KEY, ETCD)),
+        row("Failover after `kill -9` of the leader", "etcd", failover("killed")),
+        row("Failover after the leader freezes", "etcd", failover("frozen")),
+        row(
+            "Writes of 50 clients",
+            "one redis-server that syncs every write",
+            _ratios(writes, LETO, REDIS),
+        ),
+        row("Reads of 50 clients", "one redis-server", _ratios(reads, LETO, REDIS)),
+        row(
+            "Database transactions of 24 writers",
+            "PostgreSQL with a synchronous standby",
+            _ratios(transactions, LETO, POSTGRES),
+        ),
+        row(
+            "Calls of an object, by processor time",
+            "PySyncObj",
+            _ratios(calls_s, "pysyncobj", "leto"),
+        ),
+    ]
 
 
 def _search_summary(result: Result) -> list[str]:
-    """Return the README's comparison with the best peer, and Leto's own count."""
+    """Return the README's sentence about the simulator."""
     comparison = _comparison(result)
-
-    def merit(peer: str) -> tuple[int, float]:
-        return len(comparison.times_s(peer)), -middle(comparison.ratios_to_leto(peer))
-
-    best = max(PEERS, key=merit)
-    in_time = _share(comparison.times_s("Leto"), comparison.common_programs)
-    by_default = _share(comparison.found_by(*OWN_TOOLS), comparison.programs_of())
+    found = _share(comparison.found_by(*OWN_TOOLS), comparison.programs_of())
     return _paragraph(
-        f"**Simulator**: with {comparison.budget_s:g} s of processor time for each, Leto finds"
-        f" {in_time} known bugs in real packages. The best peer, {_TOOL_NAMES[best]}, finds"
-        f" {len(comparison.times_s(best))}. {_describe_who_is_faster(comparison, best)} With its"
-        f" default budgets, and with the bugs that not all peers can run, Leto finds {by_default}."
+        f"With its default settings, the simulator finds {found} known bugs in real Python packages."
     )
-
-
-def _describe_who_is_faster(comparison: Comparison, peer: str) -> str:
-    ratios = comparison.ratios_to_leto(peer)
-    if not ratios:
-        return "No bug is found by both."
-    ours, theirs = sum(ratio > 1 for ratio in ratios), sum(ratio < 1 for ratio in ratios)
-    winner = "Leto" if ours > theirs else "The peer"
-    return f"{winner} is faster on {max(ours, theirs)} of the {len(ratios)} that both find."
-
-
-def _rate_row(what: str, rates: Rounds, peer: str, description: str) -> _Row:
-    ratios = with_range(_ratios(rates, LETO, peer))
-    return what, _typical(rates[LETO]), f"{ratios} times {description}"
-
-
-def _library_rows(results: Mapping[str, Result]) -> list[_Row]:
-    database = _database_rates(results["database_peers"])
-    call_time, call_ratio = _call_costs(results["replicated_calls"])
-    return [
-        _rate_row(
-            "**Database**: transactions per second, with 24 writers on different pages",
-            database["24 transactions, different pages"],
-            POSTGRES,
-            "PostgreSQL with a synchronous standby",
-        ),
-        ("**Object**: processor time of a call", call_time, f"{call_ratio} times PySyncObj's"),
-    ]
-
-
-def _server_rows(results: Mapping[str, Result]) -> list[_Row]:
-    requests, gaps_s = _request_rates(results["throughput"]), results["gaps"]["gaps_s"]
-
-    def failover_row(what: str, loss: str) -> _Row:
-        ours, theirs = (seconds(median(gaps_s[loss][name])) for name in (LETO, ETCD))
-        return f"Median failover after {what}", ours, f"{theirs} in etcd"
-
-    return [
-        _rate_row(
-            "**Server**: `SET` per second, with three nodes and 50 clients",
-            requests["SET, 50 clients"],
-            REDIS,
-            "one redis-server that syncs every write",
-        ),
-        _rate_row("`GET` per second, likewise", requests["GET, 50 clients"], REDIS, "that server"),
-        failover_row("`kill -9` of the leader, before clients reconnect", "killed"),
-        failover_row("the leader goes silent, as in a power failure", "frozen"),
-    ]

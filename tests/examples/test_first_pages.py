@@ -20,7 +20,7 @@ pytestmark = pytest.mark.xdist_group("the default ports")
 ROOT = Path(__file__).parents[2]
 README = (ROOT / "README.md").read_text()
 TUTORIAL = (ROOT / "docs/tutorial/a-cluster-in-ten-minutes.md").read_text()
-PORTS = (5379, 6379, 7001, 7379, 15379, 16379, 17379)
+PORTS = (5379, 6379, 7001, 7002, 7003, 7379, 15379, 16379, 17379)
 PROMPT = re.compile(r"^127\.0\.0\.1:\d+> ?(.*)")
 
 
@@ -149,8 +149,9 @@ def test_the_readme_shows_the_actions_of_the_core(terminals):
 
 
 @pytest.mark.smoke
-@pytest.mark.parametrize("command", ["pytest test_retry.py", "pytest --leto-races test_stock.py"])
+@pytest.mark.parametrize("command", ["pytest test_shop.py", "pytest --leto-races test_stock.py"])
 def test_the_readme_shows_how_a_simulation_finds_a_bug(terminals, command):
+    save_example(terminals, "shop.py")
     save_example(terminals, command.split()[-1])
     shown = dict(blocks(README))[command]
 
@@ -160,39 +161,28 @@ def test_the_readme_shows_how_a_simulation_finds_a_bug(terminals, command):
 
 
 def test_the_readme_shows_the_repair_of_the_retry(terminals):
-    save_example(terminals, "test_retry.py")
-    [diff], file = (
-        re.findall(r"```diff\n(.*?)```", README, re.DOTALL),
-        terminals.folder / "test_retry.py",
-    )
+    save_example(terminals, "shop.py")
+    save_example(terminals, "test_shop.py")
+    [diff] = re.findall(r"```diff\n(.*?)```", README, re.DOTALL)
+    file = terminals.folder / "test_shop.py"
     file.write_text(apply_diff(file.read_text(), diff))
 
-    assert "1 passed" in terminals.run("pytest test_retry.py")
-
-
-def test_the_readmes_test_with_hypothesis_passes(terminals):
-    save_example(terminals, "test_failover.py")
-
-    assert "1 passed" in terminals.run("pytest test_failover.py")
-
-
-def test_the_readme_shows_how_check_class_finds_the_same_race(terminals):
-    save_example(terminals, "test_stock.py")
-    [call] = re.findall(r"`(check_class\(.*?\))`", README)
-    (terminals.folder / "test_class.py").write_text(
-        f"from leto_sim import check_class\nfrom test_stock import Stock\ndef test(): {call}\n"
-    )
-
-    assert "ClassBroken" in terminals.run("! pytest test_class.py")
+    assert "1 passed" in terminals.run("pytest test_shop.py")
 
 
 @pytest.mark.smoke
-def test_the_readme_shows_an_embedded_node(terminals):
-    save_example(terminals, "visits.py")
+def test_the_readme_shows_a_client_that_survives_a_node(terminals):
+    save_example(terminals, "shop.py")
+    save_example(terminals, "order.py")
+    sessions = re.findall(r"```console\n(\$ (?:ALL=|python order).*?)```", README, re.DOTALL)
+    lines = "".join(sessions).splitlines()
+    typed = [line.removeprefix("$ ") for line in lines if line.startswith("$ ")]
+    script = terminals.folder / "typed.sh"
+    script.write_text("\n".join(["trap 'kill $(jobs -p); wait' EXIT", *typed]))
 
-    printed = [terminals.run("python visits.py") for _ in range(2)]
+    printed = terminals.run("bash typed.sh")
 
-    assert ["1\n", "2\n"] == printed
+    assert [line for line in lines if not line.startswith("$ ")] == printed.splitlines()
 
 
 def test_pytest_does_not_compile_an_installed_leto_again(terminals):

@@ -6,14 +6,14 @@ import pytest
 
 from tests.support.pages import DOCS
 
-README_WORDS_MAX = 1_600
+README_WORDS_MAX = 1_000  # outside of its code and tables
 GUARANTEES_WORDS_MAX = 1_200
 PATH_WORDS_MAX = 14_000
 MANUAL_WORDS_MAX = 97_000
 ADVICE = "move rare cases to a page of limits; see 'The manual' in CONTRIBUTING.md"
 
 PAGES_BY_PATH = {
-    goal: re.findall(r"\]\((.+?)\)", links)
+    goal: re.findall(r"\]\((.+?)[#)]", links)
     for goal, links in re.findall(r"(?m)^\| \*\*(.+?)\*\* \|(.+)", (DOCS / "README.md").read_text())
 }
 
@@ -25,12 +25,13 @@ def count_words(page):
 
 def test_the_manual_begins_with_six_reading_paths():
     assert 6 == len(PAGES_BY_PATH)
-    assert ["simulate a cluster", "embed the core"] == list(PAGES_BY_PATH)[:2]
     assert all(PAGES_BY_PATH.values())
 
 
 def test_the_readme_is_short():
-    assert count_words("../README.md") <= README_WORDS_MAX, "link to the manual instead"
+    prose = re.sub(r"(?ms)^```.*?^```|^\|.*?$", "", (DOCS.parent / "README.md").read_text("utf-8"))
+
+    assert len(prose.split()) <= README_WORDS_MAX, "link to the manual instead"
 
 
 def test_guarantees_is_short():

@@ -113,7 +113,7 @@ def test_a_ratio_compares_each_round_with_the_same_round_of_the_peer(results):
 
     # 100 / 1000, 300 / 600 and 200 / 800
     assert "| SET, 50 clients | 200 | 0.25 (0.10 to 0.50) |" in sections["throughput"]
-    assert "| 200 | 0.25 (0.10 to 0.50) times one redis-server" in sections["summary"]
+    assert "| one redis-server that syncs every write | 0.25 |" in sections["summary"]
 
 
 def test_etcd_is_compared_only_with_the_run_that_has_its_key(results):
@@ -145,23 +145,19 @@ def test_the_tools_are_compared_with_one_budget_on_the_bugs_that_all_can_run(res
     assert "**3 of 4** bugs, including 1 of 2 that are held out" in text
     assert "False alarms: 1. Missed: [loguru_enable]" in text
     assert "commit `0123abcd` and frontrun 0.7" in text
-    summary = sections["search summary"].replace("\n", " ")
-    assert "Leto finds 1 of 2 known bugs" in summary
-    assert "The best peer, a stress loop, finds 2." in summary
-    assert "Leto finds 3 of 4." in summary
+    assert "finds 3 of 4 known bugs" in sections["search summary"]
 
 
-@pytest.mark.parametrize("leto_s, winner", [(0.5, "Leto"), (2, "The peer")])
-def test_the_readme_compares_leto_with_the_faster_of_two_equal_peers(results, leto_s, winner):
-    times_s = {"Leto": leto_s, "frontrun": 3, "stress": 1}
-    searches = [
-        search.Search(tool, BUGS[0], "fails", "passes", s, 1) for tool, s in times_s.items()
-    ]
-    results["search"] = as_json(search.Comparison(tuple(searches), 0))
+def test_a_higher_ratio_is_better_in_each_row_of_the_readme(results):
+    results["gaps"]["gaps_s"]["killed"] = {"Leto": [0.05], "etcd": [1.0]}
+    for one in results["replicated_calls"]["times"]:
+        one["call_s"] = [1e-4] if one["library"] == "leto" else [2e-4]
 
-    summary = format_sections(HEADER, results)["search summary"].replace("\n", " ")
+    summary = format_sections(HEADER, results)["summary"]
 
-    assert f"a stress loop, finds 1. {winner} is faster on 1 of the 1 that both find." in summary
+    assert "| Writes of 50 clients | etcd | 5.00 |" in summary
+    assert "| Failover after `kill -9` of the leader | etcd | 20 |" in summary
+    assert "| PySyncObj | 2.00 |" in summary
 
 
 def test_long_work_shows_redis_server_only_where_it_has_the_operation(results):
