@@ -5,8 +5,8 @@ undo it. The log only tells which entry has last taken each job.
 
 Invariants:
     1. No element is delivered twice, and none whose push was rejected.
-    2. An element is lost only together with the reply to a pop. If its client has hung up, it is
-       pushed back, unless a fault has hit that very pop.
+    2. An element is lost only together with the reply to a pop. If its client has hung up, or
+       has got UNKNOWN, it is pushed back, unless a fault has hit that very pop.
     3. A pop of both lists takes no ordinary job while an urgent one is certainly waiting.
 """
 
@@ -53,7 +53,6 @@ class _Pop:
     connection: Connection
     names_urgent_key: bool
     created_at: Micros
-    is_answered: bool = False  # with UNKNOWN
     is_cut_off_by_recovery: bool = False
 
 
@@ -128,7 +127,6 @@ class JobQueue:
         def on_replies(replies: Sequence[Reply]) -> None:
             """Resolve the pop unless its outcome is unknown, and count the job that it got."""
             reply, outcome = replies[0], outcome_of(replies[0])
-            pop.is_answered = True
             if outcome is not RequestOutcome.UNKNOWN:
                 self._unresolved_pops.remove(pop)
             has_result = outcome is RequestOutcome.ACKNOWLEDGED and reply not in (None, NULL_ARRAY)
@@ -258,8 +256,6 @@ class JobQueue:
         node = cluster.incarnation_with(pop.connection.peer_sockets)
         if node is None:
             return None  # no server has received it
-        if pop.is_answered:
-            return Exemption.POP_ANSWERED_UNKNOWN
         if pop.is_cut_off_by_recovery:
             return Exemption.POP_DURING_RECOVERY
         if node.ended_at is not None:
