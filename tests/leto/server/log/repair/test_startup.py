@@ -351,6 +351,19 @@ def test_data_of_a_newer_release_is_never_replaced(machines):
     assert "replacing" not in victim.files
 
 
+def test_a_joining_member_is_replaced_although_another_one_is_not_catching_up(world):
+    leader, *others = world.cluster()
+    for machine in others:
+        assert OK == world.client(leader).execute(f"RAFT ROLE {machine.name} LEARNER")
+        machine.kill()
+        world.client(leader).send(f"RAFT ROLE {machine.name} VOTER")
+        world.run(5_000)
+    lost = [member for member in leader.raft.configuration.members if member.name != leader.name]
+    assert [MemberRole.JOINING] * 2 == [member.role for member in lost]
+
+    assert OK == world.client(leader).execute(f"RAFT REPLACE {lost[0].node_id:x} 1")
+
+
 @pytest.mark.parametrize("ids", ["1 1", "0 1", "1 x", "1 10000000000000000"])
 def test_replace_needs_two_different_ids(world, ids):
     reply = world.client(world.founded()).execute(f"RAFT REPLACE {ids}")
