@@ -88,7 +88,7 @@ def main() -> None:
     except MachineBroken as broken:
         print(broken)
     print()
-    report = check_machine(BetterOffice, COMMANDS, seeds=range(3))
+    report = check_machine(BetterOffice, COMMANDS)
     print(f"BetterOffice: {report.lists} lists of commands, {report.runs} clusters, no complaint")
 
 
