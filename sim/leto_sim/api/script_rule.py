@@ -7,7 +7,8 @@ from typing import Any, Final
 from hypothesis.control import current_build_context
 
 from leto_sim.api.machine_check.classes import as_class_factory
-from leto_sim.api.machine_check.report import notation_of
+from leto_sim.api.machine_check.report import notation_of, reporting_hangs
+from leto_sim.api.machine_check.script_failures import as_outcome, explain_failure
 from leto_sim.api.machine_check.scripts import Scripts
 from leto_sim.workloads.classes import AnyFactory
 from leto_sim.workloads.references import decode_step
@@ -42,9 +43,18 @@ def write_scripts(machine: AnyFactory, *, advances_time: bool) -> Scripts | None
     return scripts
 
 
+@lru_cache(maxsize=8)  # each example raises it
+def explain_scripts(machine: AnyFactory, scripts: Scripts) -> BaseException | None:
+    """Return the error for a failure that has occurred while the scripts were written, if any."""
+    failure = scripts.tally.failure
+    with reporting_hangs(machine):
+        return None if failure is None else explain_failure(as_outcome(machine, failure))
+
+
 def forget_scripts() -> None:
     """Explore each class again, because the next test may have patched what its commands use."""
     write_scripts.cache_clear()
+    explain_scripts.cache_clear()
 
 
 def thin_out(machine: AnyFactory, steps: Sequence[bytes]) -> DrawnScript:

@@ -32,6 +32,11 @@ class CommandCrashed(Exception):
         super().__init__(f"{text}; to reject a call, use `raise`, as in `raise ValueError(...)`")
 
 
+def describe_failure(error: Exception) -> str:
+    """Explain an exception that has come out of a class's adapter."""
+    return str(error) if isinstance(error, CommandCrashed) else f"{type(error).__name__}: {error}"
+
+
 def is_crash(error: BaseException, mistakes: tuple[type[Exception], ...]) -> bool:
     """Return whether an exception shows a bug, if Python's errors of the classes `mistakes` do."""
     if isinstance(error, AssertionError):

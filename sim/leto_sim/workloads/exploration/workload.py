@@ -77,5 +77,5 @@ def _explore(factory: Callable[[], Machine], seed: int, *, advances_time: bool) 
     for name, counts in explorer.counts.items():
         if counts.changed < _CHANGES_MIN and explorer.near_misses[name]:
             steps[name] += explorer.near_misses[name]
-    tally.is_too_bulky = builds_huge_state(factory, steps, rng)
+    tally.is_too_bulky = builds_huge_state(factory, steps, rng, tally)
     return _Exploration({} if tally.is_too_bulky else steps, tally)
