@@ -29,7 +29,11 @@ from leto_adapters.replicated.sqlite.failed_syncs import rewrite_unsynced
 from leto_adapters.replicated.sqlite.files import copy_database
 from leto_adapters.replicated.sqlite.import_checks import check_import
 from leto_adapters.replicated.sqlite.readers import Readers, begin_reading, connect_read_only
-from leto_adapters.replicated.sqlite.versions import ANY_VERSION, OtherSqliteVersion
+from leto_adapters.replicated.sqlite.versions import (
+    ANY_VERSION,
+    OtherSqliteVersion,
+    is_cluster_version,
+)
 from leto_adapters.replicated.sqlite.writer import Writer
 from leto_adapters.runtime.directory import sync_directory, sync_file
 from leto_adapters.sqlite_api import offer_temporary_directory, withdraw_temporary_directory
@@ -56,7 +60,7 @@ class SqliteMachine(MachineHooks):
 
         Args:
             foreign_keys: Whether to enforce them, if this machine creates or imports the database.
-            sqlite_version: The only version whose calls it executes; see `versions`.
+            sqlite_version: Its own version, unless it executes the calls of any; see `versions`.
         """
         self._foreign_keys = foreign_keys
         self._sqlite_version = sqlite_version
@@ -103,12 +107,16 @@ class SqliteMachine(MachineHooks):
                 self.comparison.votes[node_name] = digest
             return NO_RESULT
         version = call.options.get("sqlite", ANY_VERSION)
-        if self._sqlite_version != ANY_VERSION and version not in (
-            ANY_VERSION,
-            self._sqlite_version,
-        ):
+        if not self._may_execute(version):
             raise OtherSqliteVersion(version)
         return self._writer.apply(command, call, now_ms)
+
+    def _may_execute(self, call_version: int) -> bool:
+        own = self._sqlite_version
+        if own == ANY_VERSION or call_version in (ANY_VERSION, own):
+            return True
+        view = None if self.server_status is None else self.server_status().cluster_view
+        return view is not None and is_cluster_version(own, view)
 
     def _begin_comparison(self, name: str) -> None:
         """Begin to digest the data as of now, unless the database is already past this call."""
