@@ -24,7 +24,6 @@ from pathlib import PurePath
 from types import NoneType
 from typing import Annotated, Any, Final, get_args
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
 from cattrs import Converter
 from cattrs.preconf.json import make_converter
@@ -36,15 +35,32 @@ from leto.levels import (
     PYDANTIC_LEVEL,
     TAGGED_VALUES_LEVEL,
     UNWRAPPED_TYPES_LEVEL,
+    WHOLE_VALUES_LEVEL,
 )
-from leto.replicated.codec import SCALARS, Convert, DecodeHook, Type, origin_of
-from leto.replicated.type_hints import wrapped_type
+from leto.replicated.codec import (
+    SCALARS,
+    Convert,
+    DecodeHook,
+    NotPlain,
+    Type,
+    format_value,
+    origin_of,
+)
+from leto.replicated.encoding import to_bytes
+from leto.replicated.model_parts import decode_time, encode_time
+from leto.replicated.type_hints import (
+    read_annotations,
+    substitute_type_variables,
+    variables_of,
+    walk_type,
+    wrapped_type,
+)
 
 FIRST_OBJECT_LEVEL: Final = 3
 """The level at which the log of a replicated object starts, and that of the legacy encoding."""
 
 DEFAULT_ENCODING_LEVEL: Final = EXACT_EFFECTS_LEVEL
-"""The level of a codec that belongs to no log. It can read the data of all levels."""
+"""The level of a codec that belongs to no log. It reads all data of the types that it knows."""
 
 ENCODING_LEVELS: Final = (
     FIRST_OBJECT_LEVEL,
@@ -53,6 +69,7 @@ ENCODING_LEVELS: Final = (
     DEFAULT_ENCODING_LEVEL,
     EXACT_UNIONS_LEVEL,
     UNWRAPPED_TYPES_LEVEL,
+    WHOLE_VALUES_LEVEL,
 )
 """The command levels that changed the encoding."""
 
@@ -77,7 +94,7 @@ TEXT_TYPES_BY_NAME: Final = {
 def encoding_level(level: int) -> int:
     """Return the command level that introduced the encoding which `level` uses."""
     if level >= EXACT_UNIONS_LEVEL:
-        return UNWRAPPED_TYPES_LEVEL if level >= UNWRAPPED_TYPES_LEVEL else EXACT_UNIONS_LEVEL
+        return max(each for each in ENCODING_LEVELS if each <= level)
     return DEFAULT_ENCODING_LEVEL if level >= DEFAULT_ENCODING_LEVEL else min(level, PYDANTIC_LEVEL)
 
 
@@ -175,26 +192,84 @@ def _make_sorted_dict_decoder(annotation: Type, converter: Converter) -> DecodeH
     return decode
 
 
-# --- dates and times -------------------------------------------------------------------------
+def _is_frozendict(annotation: Type) -> bool:
+    return origin_of(annotation) is frozendict
 
 
-def _encode_datetime(value: datetime | time) -> str:
-    """Encode in ISO 8601, with bracketed suffixes for the time zone name (RFC 9557) and fold."""
-    text = value.isoformat()
-    if isinstance(value.tzinfo, ZoneInfo) and value.tzinfo.key:
-        text += f"[{value.tzinfo.key}]"
-    return f"{text}[fold=1]" if value.fold else text
+def _is_frozendict_of_pairs(annotation: Type) -> bool:
+    """Return whether a type is a `frozendict` whose keys a JSON object may not be able to hold."""
+    return _is_frozendict(annotation) and _key_and_value_types(annotation)[0] is not str
 
 
-def _decode_datetime(text: str, cls: Type) -> Any:  # noqa: ANN401 - a datetime, or a time
-    """Decode the output of `_encode_datetime` into an instance of `cls`."""
-    text, *suffixes = text.replace("]", "").split("[")
-    value = cls.fromisoformat(text)
-    for suffix in suffixes:
-        value = (
-            value.replace(fold=1) if suffix == "fold=1" else value.replace(tzinfo=ZoneInfo(suffix))
-        )
-    return value
+def _make_frozendict_decoder(annotation: Type, converter: Converter) -> DecodeHook:
+    """Return a hook that reads a `frozendict` from pairs or from a JSON object."""
+    decode = _make_mapping_decoder(annotation, converter)
+    return lambda plain, _: frozendict(decode(plain, annotation))
+
+
+# --- sets, sentinels and generic named tuples ------------------------------------------------
+
+
+def _is_set(annotation: Type) -> bool:
+    return origin_of(annotation) in (set, frozenset)
+
+
+def _make_set_encoder(annotation: Type, converter: Converter) -> Convert:
+    """Return a hook that gives equal sets equal data. Only a wrapped set is ever one value."""
+    element_type = (*get_args(annotation), Any)[0]
+    return lambda value: sorted(
+        (converter.unstructure(element, element_type) for element in value), key=to_bytes
+    )
+
+
+def is_sentinel(annotation: Type) -> bool:
+    """Return whether an annotation is a sentinel, which stands for itself."""
+    return type(annotation) is sentinel
+
+
+def _make_sentinel_encoder(annotation: Type) -> Convert:
+    name = annotation.__name__
+
+    def encode_sentinel(value: object) -> object:
+        if value is not annotation:
+            raise NotPlain(f"{format_value(value)} is not {annotation!r}")
+        return name
+
+    return encode_sentinel
+
+
+def _decode_sentinel(plain: object, annotation: Type) -> object:
+    if plain != annotation.__name__:
+        raise NotPlain(f"the sentinel {plain} is not {annotation!r}")
+    return annotation
+
+
+def _is_generic_named_tuple(annotation: Type) -> bool:
+    """Return whether an annotation is like `Pair[int]`, which cattrs takes for `tuple[int]`."""
+    origin = origin_of(annotation)
+    is_generic = origin is not annotation and isinstance(origin, type)
+    return is_generic and issubclass(origin, tuple) and hasattr(origin, "_fields")
+
+
+def has_generic_named_tuple(annotation: Type) -> bool:
+    """Return whether a type has a generic named tuple at any depth."""
+    return any(_is_generic_named_tuple(part) for part, _ in walk_type(annotation))
+
+
+def _element_types(named_tuple: Type) -> list[Type]:
+    cls, variables = origin_of(named_tuple), variables_of(named_tuple)
+    hints = read_annotations(cls)
+    return [substitute_type_variables(hints.get(name, Any), variables) for name in cls._fields]
+
+
+def _make_named_tuple_encoder(annotation: Type, converter: Converter) -> Convert:
+    types = _element_types(annotation)
+    return lambda value: list(map(converter.unstructure, value, types, strict=True))
+
+
+def _make_named_tuple_decoder(annotation: Type, converter: Converter) -> DecodeHook:
+    cls, types = origin_of(annotation), _element_types(annotation)
+    return lambda plain, _: cls(*map(converter.structure, plain, types, strict=True))
 
 
 # --- wrappers --------------------------------------------------------------------------------
@@ -237,7 +312,7 @@ def create_converter(level: int) -> Converter:
     for cls in (int, float, str, bool, NoneType):
         _register_scalar(converter, cls)
     converter.register_structure_hook(bytes, _decode_bytes)
-    converter.register_structure_hook(datetime, _decode_datetime)
+    converter.register_structure_hook(datetime, decode_time)
     if level < TAGGED_VALUES_LEVEL:
         return converter
     for text_type in _TYPES_ENCODED_AS_TEXT:
@@ -248,8 +323,8 @@ def create_converter(level: int) -> Converter:
     )
     converter.register_structure_hook(timedelta, lambda plain, _: timedelta(*plain))
     for time_type in (datetime, time):
-        converter.register_unstructure_hook(time_type, _encode_datetime)
-        converter.register_structure_hook(time_type, _decode_datetime)
+        converter.register_unstructure_hook(time_type, encode_time)
+        converter.register_structure_hook(time_type, decode_time)
     converter.register_unstructure_hook(bytes, lambda value: value)
     converter.register_unstructure_hook_factory(_is_dict_subclass, _make_mapping_encoder)
     converter.register_structure_hook_factory(_is_dict_subclass, _make_mapping_decoder)
@@ -259,6 +334,18 @@ def create_converter(level: int) -> Converter:
     if level >= UNWRAPPED_TYPES_LEVEL:
         converter.register_unstructure_hook_factory(_is_wrapper, _make_wrapper_encoder)
         converter.register_structure_hook_factory(_is_wrapper, _make_wrapper_decoder)
+    if level >= WHOLE_VALUES_LEVEL:
+        converter.register_unstructure_hook_factory(_is_frozendict_of_pairs, _make_mapping_encoder)
+        converter.register_structure_hook_factory(_is_frozendict, _make_frozendict_decoder)
+        converter.register_unstructure_hook_factory(_is_set, _make_set_encoder)
+        converter.register_unstructure_hook_factory(is_sentinel, _make_sentinel_encoder)
+        converter.register_structure_hook_func(is_sentinel, _decode_sentinel)
+        converter.register_unstructure_hook_factory(
+            _is_generic_named_tuple, _make_named_tuple_encoder
+        )
+        converter.register_structure_hook_factory(
+            _is_generic_named_tuple, _make_named_tuple_decoder
+        )
     return converter
 
 

@@ -3,6 +3,8 @@
 `PYDANTIC_LEVEL` added support for field aliases. From `EXACT_EFFECTS_LEVEL` on, the key `UNSET` of
 each model lists the fields that were not set explicitly, if there are any. The key `RENAMED`
 is never stored. With it, a translation lists the fields that a validator may compute from others.
+From `WHOLE_VALUES_LEVEL` on, the key `ZONES` has the named zones of a model's times; see
+`model_parts`.
 
 Leto does not depend on pydantic, so this module recognizes its classes without importing it.
 """
@@ -13,12 +15,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, Final
 
-from leto.levels import EXACT_EFFECTS_LEVEL, PYDANTIC_LEVEL
+from leto.levels import EXACT_EFFECTS_LEVEL, PYDANTIC_LEVEL, WHOLE_VALUES_LEVEL
 from leto.replicated.codec import Type
+from leto.replicated.model_parts import encode_zones, may_have_set, restore_zones, sort_sets
 
 UNSET: Final = "__unset__"
 RENAMED: Final = "__renamed__"
-_MARKS: Final = (UNSET, RENAMED)
+ZONES: Final = "__zones__"
+_MARKS: Final = (UNSET, RENAMED, ZONES)
 _CONTAINERS: Final = (dict, list)
 
 
@@ -38,6 +42,10 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
             if not explicit.issuperset(vars(inner_model)):
                 declared = _field_names(inner_model.__class__)
                 fields[UNSET] = [name for name in declared if name not in explicit]
+            if level >= WHOLE_VALUES_LEVEL and (zones := encode_zones(inner_model)):
+                fields[ZONES] = zones
+    if level >= WHOLE_VALUES_LEVEL and may_have_set(model.__class__):
+        sort_sets(model, plain)
     return plain
 
 
@@ -57,7 +65,7 @@ def read_model(level: int, plain: object, model_class: Type) -> object:
     stripped = without_marks(plain) if level >= EXACT_EFFECTS_LEVEL else plain
     model = validate_model(stripped, model_class)
     if stripped is not plain:
-        restore_unset(model, plain)
+        restore_marks(model, plain)
     return model
 
 
@@ -68,10 +76,12 @@ def validate_model(fields: object, model_class: Type) -> object:
     return model_class.model_validate(fields, strict=False)
 
 
-def restore_unset(model: object, plain: object) -> None:
-    """Mark the fields that `plain` lists under `UNSET` as not set, also in inner models."""
+def restore_marks(model: object, plain: object) -> None:
+    """Restore what `plain` has under `UNSET` and `ZONES`, also in inner models."""
     for inner_model, fields in _models_in(model, plain):
         inner_model.__pydantic_fields_set__.difference_update(fields.get(UNSET, ()))
+        if ZONES in fields:
+            restore_zones(inner_model, fields[ZONES])
 
 
 def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]:  # noqa: ANN401 - any value

@@ -1,6 +1,6 @@
 """The handle of a node that replicates a program's own `DiskMachine`, whose commands are bytes."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
 from leto.replicated import Call
@@ -28,6 +28,10 @@ class BytesCodec:
     def decode_call(self, body: bytes) -> tuple[str, dict[str, Any]]:
         """Describe a call for the change feed, as the method `apply` with its one argument."""
         return "apply", {"command": body}
+
+    def canonical_forms(self, body: bytes) -> Iterator[bytes]:
+        """Yield the command itself, because Leto does not know its format."""
+        yield body
 
     def is_failure(self, _response: bytes) -> bool:
         """Return False: Leto cannot tell from a result's bytes whether the command failed."""

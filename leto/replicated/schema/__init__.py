@@ -8,6 +8,7 @@ the schema of its *writer*, and a *reader* with another schema resolves the two 
   accordingly. `scalars` has the rules for the types without members, and `unions` the tags.
 - `renames` checks that a new version declares what `matching` takes for a rename.
 - `snapshots` translates the chunks of fields.
+- `canonical` gives equal arguments of a command the same bytes.
 - `history` holds the schemas that a node knows, and which one was derived from which.
   `record_edits` finds further edits for its warnings.
 """

@@ -19,7 +19,7 @@ from leto.replicated.pydantic_support import (
     RENAMED,
     dump_model,
     is_pydantic_model,
-    restore_unset,
+    restore_marks,
     validate_model,
     without_marks,
 )
@@ -71,7 +71,7 @@ def restore_model(plain: Any, cls: Type) -> object:
     if is_rejected or (may_convert and not _has_same_json(model, logged)):
         _restore_fields(model, plain, is_rejected=is_rejected)
     if logged is not plain:
-        restore_unset(model, plain)
+        restore_marks(model, plain)
     return model
 
 

@@ -5,7 +5,8 @@ these again without executing the calls twice. The notes are rows of a key and a
 
     header            the format, and the fields of `NotesHeader`
     session:<id>      ordinal, last activity, lowest unanswered sequence number, cached results
-    key:<key>         ordinal, time, whether the call was executed, its result
+    key:<key>         ordinal, time, `_KeyState`, perhaps a fingerprint, the call's result
+    keys:<number>     another part of the table of idempotency keys
     checksum          an applied index, and the state of the comparison of results at that index
     epoch             the epoch of the last recovery, if there was one
     origin            the time from which the change feed's positions have their tag, if they do
@@ -19,23 +20,30 @@ Invariants:
 """
 
 from collections.abc import Mapping
+from enum import IntEnum
 from struct import Struct
 from typing import Final
 
 import attrs
 
-from leto.levels import DISK_MACHINE_LEVEL, LINEAGE_LEVEL
+from leto.levels import DISK_MACHINE_LEVEL, KEY_DIGESTS_LEVEL, LINEAGE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.types import BEFORE_LOG, EntryId
 from leto.server.program.session_machine import TEXT_CODEC
 from leto.sessions import NamedAnswers, SessionTable
+from leto.sessions.idempotency_keys import NO_FINGERPRINT, KeyEntry
 from leto.sessions.table import LiveSession
 from leto.wire import NO_CLUSTER, ClusterId
 
 FIRST_DISK_LEVEL: Final = 7
 """The command level at which a state machine on disk starts."""
 
-_FORMAT_BY_LEVEL: Final = {FIRST_DISK_LEVEL: 1, DISK_MACHINE_LEVEL: 2, LINEAGE_LEVEL: 3}
+_FORMAT_BY_LEVEL: Final = {
+    FIRST_DISK_LEVEL: 1,
+    DISK_MACHINE_LEVEL: 2,
+    LINEAGE_LEVEL: 3,
+    KEY_DIGESTS_LEVEL: 4,
+}
 _LEVEL_BY_FORMAT: Final = {number: level for level, number in _FORMAT_BY_LEVEL.items()}
 _CHECKSUM_KEY: Final = b"checksum"
 _EPOCH_KEY: Final = b"epoch"
@@ -43,11 +51,21 @@ _ORIGIN_KEY: Final = b"origin"
 _HEADER_KEY: Final = b"header"
 _SESSION_PREFIX: Final = b"session:"
 _KEY_PREFIX: Final = b"key:"
+_KEY_PART_PREFIX: Final = b"keys:"
 # Format, is imported, cluster id, term, index, log time, sessions ever opened, last ordinal.
 _HEADER: Final = Struct(">B?QQQQQQ")
 _SESSION: Final = Struct(">QQQ")
 _RESULT: Final = Struct(">QI")  # sequence number, size
-_IDEMPOTENCY_KEY_HEADER: Final = Struct(">QQ?")
+_IDEMPOTENCY_KEY_HEADER: Final = Struct(">QQB")
+_FINGERPRINT_BYTES: Final = 4
+
+
+class _KeyState(IntEnum):
+    """What follows the header in the row of an idempotency key."""
+
+    CANCELLED = 0
+    RESULT = 1
+    FINGERPRINT_AND_RESULT = 2
 
 
 @attrs.frozen(kw_only=True)
@@ -77,12 +95,13 @@ class Notes:
     def __init__(self) -> None:
         self.header = NotesHeader()
         self.sessions = SessionTable()
-        self.idempotency_keys = NamedAnswers(self._on_key_changed)
+        self.idempotency_keys = NamedAnswers(self._on_key_changed, self._on_key_part_changed)
         self._last_ordinal = 0
         self._stored_session_ids: dict[int, None] = {}
         # The ordinals of the sessions and keys that have changed since the last commit.
         self._changed_sessions: dict[int, int] = {}
         self._changed_keys: dict[str, int] = {}
+        self._changed_key_parts: dict[int, None] = {}
 
     def on_session_used(self, session_id: int) -> None:
         """Record that a call may have changed a session."""
@@ -93,6 +112,9 @@ class Notes:
         """Record that the result for an idempotency key has changed since the last commit."""
         self._last_ordinal += 1
         self._changed_keys[idempotency_key] = self._last_ordinal
+
+    def _on_key_part_changed(self, number: int) -> None:
+        self._changed_key_parts[number] = None
 
     def take_changes(self, header: NotesHeader) -> dict[bytes, bytes | None]:
         """Return the rows that have changed since the last call, and mark them as saved.
@@ -119,7 +141,10 @@ class Notes:
         for idempotency_key, ordinal in self._changed_keys.items():
             entry = self.idempotency_keys.entry_of(idempotency_key)
             row_key = _KEY_PREFIX + idempotency_key.encode(*TEXT_CODEC)
-            rows[row_key] = None if entry is None else _encode_idempotency_key(ordinal, *entry)
+            rows[row_key] = None if entry is None else _encode_idempotency_key(ordinal, entry)
+        for number in self._changed_key_parts:
+            rows[b"%b%d" % (_KEY_PART_PREFIX, number)] = self.idempotency_keys.part_of(number)
+        self._changed_key_parts.clear()
         self._changed_sessions.clear()
         self._changed_keys.clear()
         rows[_HEADER_KEY] = _HEADER.pack(
@@ -163,12 +188,10 @@ class Notes:
             if row_key.startswith(_SESSION_PREFIX):
                 self._load_session(int(row_key.removeprefix(_SESSION_PREFIX)), row)
             elif row_key.startswith(_KEY_PREFIX):
-                _, called_at_ms, was_executed = _IDEMPOTENCY_KEY_HEADER.unpack_from(row)
-                self.idempotency_keys.restore(
-                    row_key.removeprefix(_KEY_PREFIX).decode(*TEXT_CODEC),
-                    called_at_ms,
-                    row[_IDEMPOTENCY_KEY_HEADER.size :] if was_executed else None,
-                )
+                idempotency_key = row_key.removeprefix(_KEY_PREFIX).decode(*TEXT_CODEC)
+                self.idempotency_keys.restore(idempotency_key, *_decode_idempotency_key(row))
+            elif row_key.startswith(_KEY_PART_PREFIX):
+                self.idempotency_keys.restore_part(int(row_key.removeprefix(_KEY_PART_PREFIX)), row)
 
     def _load_session(self, session_id: int, row: bytes) -> None:
         """Restore one client session and its cached results from its stored row.
@@ -209,6 +232,22 @@ def _encode_session(ordinal: int, session: LiveSession) -> bytes:
     return b"".join(parts)
 
 
-def _encode_idempotency_key(ordinal: int, called_at_ms: int, result: bytes | None) -> bytes:
-    """Encode the outcome of a call with an idempotency key as a row; None means cancelled."""
-    return _IDEMPOTENCY_KEY_HEADER.pack(ordinal, called_at_ms, result is not None) + (result or b"")
+def _encode_idempotency_key(ordinal: int, entry: KeyEntry) -> bytes:
+    """Encode the outcome of a call with an idempotency key as a row."""
+    called_at_ms, result, fingerprint = entry
+    if result is None:
+        state, content = _KeyState.CANCELLED, b""
+    elif fingerprint == NO_FINGERPRINT:
+        state, content = _KeyState.RESULT, result
+    else:
+        state = _KeyState.FINGERPRINT_AND_RESULT
+        content = fingerprint.to_bytes(_FINGERPRINT_BYTES) + result
+    return _IDEMPOTENCY_KEY_HEADER.pack(ordinal, called_at_ms, state) + content
+
+
+def _decode_idempotency_key(row: bytes) -> KeyEntry:
+    _, called_at_ms, state = _IDEMPOTENCY_KEY_HEADER.unpack_from(row)
+    content = row[_IDEMPOTENCY_KEY_HEADER.size :]
+    if state != _KeyState.FINGERPRINT_AND_RESULT:
+        return called_at_ms, None if state == _KeyState.CANCELLED else content, NO_FINGERPRINT
+    return called_at_ms, content[_FINGERPRINT_BYTES:], int.from_bytes(content[:_FINGERPRINT_BYTES])

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Final, NoReturn
 from zlib import crc32
 
-from leto.control_commands import DATABASE, LEVEL
-from leto.levels import LINEAGE_LEVEL
+from leto.control_commands import DATABASE, LEVEL, parse_level
+from leto.levels import KEY_DIGESTS_LEVEL, LINEAGE_LEVEL
 from leto.machine import SnapshotUnreadable
 from leto.raft.entries import SnapshotMark
 from leto.raft.errors import LetoError
@@ -73,7 +73,8 @@ class DiskAdapter(SessionMachine, MachineFiles):
     """
 
     summary = "a state machine on disk"
-    newest_level = LINEAGE_LEVEL
+    # These concern only classes, but a host that lacks the next level reports the first of them.
+    skipped_levels = range(LINEAGE_LEVEL + 1, KEY_DIGESTS_LEVEL)
     supports_levels = True
     raises_level_automatically = True
     run_in_next_turn: Callable[[Callable[[], None]], None]
@@ -91,6 +92,7 @@ class DiskAdapter(SessionMachine, MachineFiles):
         self._wording = wording
         self._machine = machine
         self.hooks = machine if isinstance(machine, MachineHooks) else MachineHooks()
+        self.newest_level = self.hooks.newest_level
         self._data_path = data_path.absolute()
         self._comparable_part = comparable_part
         self._directory = MachineDirectory(self._data_path)
@@ -317,8 +319,9 @@ class DiskAdapter(SessionMachine, MachineFiles):
         """
         if self._after_commit is None:
             self._after_commit = []
-        if request[0] == DATABASE and request[2] == LEVEL and int(request[3]) <= self.newest_level:
-            self._raise_level(int(request[3]))
+        is_level = request[0] == DATABASE and request[2] == LEVEL
+        if is_level and (level := parse_level(request[3])) <= self.newest_level:
+            self._raise_level(level)
             return b""
         reply = super()._apply(request)
         if request[0] == CALL:

@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from typing import Any
 
+from leto.levels import KEY_DIGESTS_LEVEL
 from leto.server.admin.status import ServerStatus
 
 
@@ -14,6 +15,7 @@ class MachineHooks:
     """An optional base class of a `DiskMachine`. Its defaults apply to all other machines.
 
     Attributes:
+        newest_level: The command level to which the hosts raise their log.
         joins_without_initial: Whether a node whose `initial` file is missing may join a cluster.
         server_status: Returns the status of the node's current server. It is set at the start.
         reload_files: Makes that server read its certificates and secrets again. It is set then too.
@@ -21,6 +23,7 @@ class MachineHooks:
             ends just before the node stops.
     """
 
+    newest_level = KEY_DIGESTS_LEVEL
     joins_without_initial = False
     server_status: Callable[[], ServerStatus] | None = None
     reload_files: Callable[[], None] | None = None

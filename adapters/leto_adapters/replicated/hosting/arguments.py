@@ -29,6 +29,7 @@ from leto.server.settings import (
     is_valid_name,
 )
 from leto.server.wording import Wording
+from leto.sessions.idempotency_keys import NAME_TTL_MS
 from leto_adapters.archive.settings import parse_archive
 from leto_adapters.network.secret_keys import check_python_has_keys
 from leto_adapters.node_options import (
@@ -73,6 +74,7 @@ class NodePlan:
     http_address: Address | None
     join_timeout_s: float | None  # limits the wait for admission
     timeout_s: float | None  # limits each later call
+    key_ttl_ms: int
 
     def check_protection(self) -> None:
         """Raise `InvalidSettings` if the node is on a network without a secret or certificates."""
@@ -109,6 +111,7 @@ def plan_node(
     join: object,
     patience_s: float | None = None,
     timeout_s: float | None = None,
+    key_ttl_s: float = NAME_TTL_MS // 1000,
     program_version: int = 0,
 ) -> NodePlan:
     """Validate arguments that have the meanings of those of `replicate`, and return the plan.
@@ -120,6 +123,7 @@ def plan_node(
     _check_machine(machine)
     _check_options(options, wording)
     check_timeouts(patience_s, timeout_s)
+    _check_key_ttl(key_ttl_s, wording)
     is_on_disk = isinstance(machine, DiskObject | DiskMachine)
     if not isinstance(name, str) or not is_valid_name(name):
         expected = "a short name that no other node has, such as 'a'"
@@ -167,6 +171,7 @@ def plan_node(
         http_address=_parse_http(options.http, listen_address, wording),
         join_timeout_s=patience_s,
         timeout_s=timeout_s,
+        key_ttl_ms=round(key_ttl_s * 1000),
     )
 
 
@@ -258,6 +263,14 @@ def _check_machine(machine: object) -> None:
     if missing_methods:
         raise invalid_argument(
             "machine", machine, f"a Machine, or have {', '.join(missing_methods)}"
+        )
+
+
+def _check_key_ttl(seconds: object, wording: Wording) -> None:
+    seconds_max = NAME_TTL_MS // 1000
+    if not isinstance(seconds, int | float) or not 1 <= seconds <= seconds_max:
+        raise invalid_argument(
+            "key_ttl_s", seconds, f"1 to {seconds_max} seconds (a week)", wording
         )
 
 

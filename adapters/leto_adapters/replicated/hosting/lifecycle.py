@@ -68,6 +68,8 @@ async def run_node(
             )
         else:
             server_machine = machine_wrapper or ObjectMachine(machine)
+        if isinstance(server_machine, SessionMachine):
+            server_machine.wanted_key_ttl_ms = plan.key_ttl_ms
         settings = _with_bootstrap_priority(plan.settings, server_machine)
         runner = ServerRunner(attrs.evolve(plan, settings=settings), server_machine, directory)
         if isinstance(server_machine, DiskAdapter):

@@ -17,7 +17,7 @@ their enforcement off.
 
 import re
 import sqlite3
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from typing import Any, Final, TypeAlias
 
@@ -129,6 +129,10 @@ class SqlCodec:
         sql, parameters = arguments
         return method_name, {"sql": sql, "parameters": parameters}
 
+    def canonical_forms(self, body: bytes) -> Iterator[bytes]:
+        """Yield a call's statements and parameters. The version of SQLite does not count."""
+        yield to_bytes(_canonical(DecodedCall.of(body).arguments))
+
     def is_failure(self, response: bytes) -> bool:
         """Return whether a call has changed nothing, so that its response is no list of results."""
         return not response.startswith(b"[")
@@ -142,6 +146,15 @@ class SqlCodec:
             named_nulls = ", ".join(f"null as {quote_name(column)}" for column in columns)
             cursor = connection.execute(f"select {named_nulls}")
             return [self._row_factory(cursor, tuple(row)) for row in rows]
+
+
+def _canonical(plain: Any) -> object:  # noqa: ANN401 - plain data
+    """Sort named parameters, and turn booleans into the integers that SQLite receives."""
+    if type(plain) is list:
+        return list(map(_canonical, plain))
+    if type(plain) is dict:
+        return {name: _canonical(plain[name]) for name in sorted(plain)}
+    return int(plain) if type(plain) is bool else plain
 
 
 def quote_name(name: str) -> str:

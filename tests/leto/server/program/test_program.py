@@ -144,7 +144,7 @@ def test_a_node_alone_knows_no_leader(world):
     told = nodes[1].propose(b"refused")
     world.run(4_000)
 
-    assert "no leader is known" == one(told, NotLeader)
+    assert "no leader is known, so this request has no effect" == one(told, NotLeader)
     assert nodes[1].machine.node.program.leader_address is None
 
 

@@ -128,7 +128,7 @@ async def test_a_backup_is_restored_with_its_idempotency_keys(options, existing,
     assert 0 == restore.main([file, "-id", "b", "-raftdir", str(tmp_path / "b")])
 
     async with replicate(Sqlite(), **options["b"]) as db:
-        assert 2 == (await db.execute(INSERT, ["again"], once="key")).lastrowid
+        assert 2 == (await db.execute(INSERT, ["saved"], once="key")).lastrowid
         assert [("old",), ("saved",)] == await db.query("select text from notes order by id")
     assert "keys" not in capsys.readouterr().out.splitlines()[0]
     assert [] == [*tmp_path.glob("?/*backup*")]
@@ -309,6 +309,24 @@ async def test_a_node_with_another_sqlite_stops_and_the_majority_writes(options,
             await write_beside_other_version()
 
         assert 1 == (await second.execute("insert into t values (1)")).rowcount
+
+
+async def test_a_node_catches_up_after_all_have_moved_to_another_sqlite(options, monkeypatch):
+    address, a, b, c = options["a"]["address"], options["a"], options["b"], options["c"]
+    async with replicate(Sqlite(), **a) as db, replicate(Sqlite(), join=address, **b):
+        async with replicate(Sqlite(), join=address, **c):
+            await db.execute("create table t (v)")
+        await db.execute("insert into t values (1)")
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 99, 0))
+    all_have_read = asyncio.Barrier(3)
+
+    async def read(**own):
+        async with replicate(Sqlite(), **own) as db:
+            rows = await db.query("select v from t")
+            await all_have_read.wait()
+            return rows
+
+    assert [[(1,)]] * 3 == await asyncio.gather(read(**a), read(**b), read(**c))
 
 
 async def test_a_script_may_turn_foreign_keys_off_for_itself(options):

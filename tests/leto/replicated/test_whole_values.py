@@ -1,0 +1,195 @@
+"""A value arrives whole on every host and after a restart, or it is refused."""
+
+import pytest
+
+from leto.control_commands import level_command
+from leto.levels import UNWRAPPED_TYPES_LEVEL, WHOLE_VALUES_LEVEL
+from leto.replicated import NotPlain
+from tests.support.programs import EffectsLog, load, restored
+
+DEFINITIONS = """
+import threading
+from collections import Counter, defaultdict
+from zoneinfo import ZoneInfo
+from pydantic import PrivateAttr, RootModel, field_validator
+UNSET, HIDDEN = sentinel("UNSET"), sentinel("HIDDEN")
+BERLIN = datetime(2027, 3, 25, 9, tzinfo=ZoneInfo("Europe/Berlin"))
+PARIS = BERLIN.replace(tzinfo=ZoneInfo("Europe/Paris"))
+REPEATED_HOUR = BERLIN.replace(month=10, day=31, hour=2, fold=1)
+@record
+class Node[T]:
+    value: T
+    next: Node[T] | None = None
+@attrs.frozen
+class Tree[T]:
+    value: T
+    branches: tuple[Branch[T], ...] = ()
+@record
+class Branch[T]:
+    tree: Tree[T]
+class Pair[T](NamedTuple):
+    first: T
+    rest: Pair[T] | None = None
+class Single[T](NamedTuple):
+    value: T
+class Options(TypedDict):
+    day: ReadOnly[date]
+@record
+class Patch:
+    name: str | UNSET = UNSET
+    options: Options | None = None
+@record
+class Slot:
+    at: datetime
+class Meeting(BaseModel, frozen=True):
+    at: datetime
+class Checked(Meeting):
+    @field_validator("at")
+    @classmethod
+    def check(cls, at):
+        return at
+class Week(BaseModel, frozen=True):
+    first: Meeting
+    times: list[datetime] = []
+    slots: dict[datetime, Slot] = {}
+    root: RootModel[datetime] | None = None
+class User(BaseModel, frozen=True):
+    name: str = ""
+    _password: str = ""
+    _roles: list[str] = PrivateAttr(default_factory=list)
+    _trace: str = PrivateAttr(default_factory=lambda: uuid4().hex)
+    _lock: object = PrivateAttr(default_factory=threading.Lock)
+"""
+STORE = """
+class App(Machine):
+    values: dict[str, {kind}]
+    single: {kind} = {value}
+    @command
+    def put(self, value: {kind}) -> {kind}:
+        self.values["a"] = value
+        return value
+"""
+
+
+@pytest.mark.parametrize(
+    "kind, value",
+    [
+        ("Node[Decimal]", "Node(Decimal(1), Node(Decimal(2)))"),
+        ("Tree[date]", "Tree(date.min, (Branch(Tree(date.max)),))"),
+        ("Pair[Decimal]", "Pair(Decimal(1), Pair(Decimal(2)))"),
+        ("Single[int]", "Single(1)"),
+        ("frozendict[tuple[int, str], Decimal]", "frozendict({(1, 'a'): Decimal('1.0')})"),
+        ("frozendict[str, int]", "frozendict(b=1, a=2)"),
+        ("str | UNSET | HIDDEN", "HIDDEN"),
+        ("Patch", "Patch(options={'day': date.min})"),
+        ("Meeting", "Meeting(at=BERLIN)"),
+        ("Checked", "Checked(at=REPEATED_HOUR)"),
+        (
+            "Week",
+            """Week(first=Meeting(at=PARIS), times=[BERLIN.astimezone(ZoneInfo("UTC")), PARIS,
+            BERLIN], slots={BERLIN: Slot(PARIS)}, root=RootModel[datetime](BERLIN))""",
+        ),
+    ],
+)
+def test_a_value_is_the_same_everywhere(kind, value):
+    program = load(DEFINITIONS + STORE.format(kind=kind, value=value))
+    expected, hosts = eval(value, program), [program["App"](), program["App"]()]
+    log = EffectsLog(*hosts)
+
+    result = log.call("put", expected)
+
+    hosts.append(restored(program["App"](), log.leader.snapshot(1_000)).machine)
+    copies = [result, *(host.values["a"] for host in hosts), *(host.single for host in hosts)]
+    assert [repr(expected)] * 7 == list(map(repr, copies))
+
+
+def test_a_zone_survives_an_edit_of_its_model():
+    old = load(DEFINITIONS + STORE.format(kind="Meeting | None", value=None))
+    log = EffectsLog(old["App"]())
+    log.call("put", old["Meeting"](at=old["BERLIN"]))
+    edited = DEFINITIONS.replace(
+        "    at: datetime\nclass Checked", "    room: int = 0\n    at: datetime\nclass Checked"
+    )
+    new = load(edited + STORE.format(kind="Meeting | None", value=None))
+
+    machine = restored(new["App"](), log.leader.snapshot(1_000)).machine
+
+    assert repr(old["BERLIN"]) == repr(machine.values["a"].at)
+
+
+def test_a_new_kind_of_value_waits_until_all_hosts_can_read_it():
+    program = load(DEFINITIONS + STORE.format(kind="int | UNSET", value=0))
+    log = EffectsLog(program["App"](), level=UNWRAPPED_TYPES_LEVEL)
+
+    with pytest.raises(NotPlain):
+        log.call("put", program["UNSET"])
+    log.apply(level_command(WHOLE_VALUES_LEVEL))
+
+    assert program["UNSET"] is log.call("put", program["UNSET"])
+
+
+def test_a_stored_generic_named_tuple_gets_its_class_with_the_level():
+    program = load(DEFINITIONS + STORE.format(kind="Single[int]", value="Single(0)"))
+    log = EffectsLog(program["App"](), level=UNWRAPPED_TYPES_LEVEL)
+    log.call("put", program["Single"](1))
+
+    log.apply(level_command(WHOLE_VALUES_LEVEL))
+
+    assert 1 == log.leader.machine.values["a"].value
+
+
+USERS = """
+class App(Machine):
+    users: dict[int, User] = {{0: User()}}
+    queue: list[User] = [User()]
+    owner: User = User()
+    @command
+    def change(self) -> None:
+        user = {user}
+        {change}
+        {store}
+"""
+PLACES = [
+    ("User()", "self.users[1] = user"),
+    ("self.users[0]", ""),
+    ("self.queue[0]", ""),
+    ("self.owner", ""),
+]
+
+
+@pytest.mark.parametrize("change", ["user._password = 'x'", "user._roles.append('admin')"])
+@pytest.mark.parametrize("user, store", PLACES)
+def test_a_private_attribute_that_would_be_lost_is_refused(user, store, change):
+    program = load(DEFINITIONS + USERS.format(user=user, change=change, store=store))
+
+    with pytest.raises(NotPlain, match=r"private attribute User\._(password|roles) would be lost"):
+        EffectsLog(program["App"]()).call("change")
+
+
+def test_a_private_attribute_that_each_copy_has_for_itself_is_accepted():
+    source = USERS.format(user="self.users.pop(0)", change="", store="self.queue.append(user)")
+    log = EffectsLog(load(DEFINITIONS + source)["App"]())
+
+    log.call("change")
+
+    assert 2 == len(log.leader.machine.queue)
+
+
+@pytest.mark.parametrize(
+    "declaration, reason",
+    [
+        ("words: dict[str, int] = Counter()", "would not remain a Counter"),
+        ("words: dict[str, dict[str, int]] = {'a': Counter()}", "would not remain a Counter"),
+        ("words: dict[str, list[int]] = defaultdict(list)", "would not remain a defaultdict"),
+        ("words: list[str] = deque(maxlen=3)", "would not remain a deque"),
+        ("x: Meeting | None\n    def __init__(self): self.x = Meeting(at=BERLIN)", "lose its zone"),
+        ("numbers: list[int | complex]", "complex cannot be replicated"),
+        ("rows: list[tuple[int, *tuple[str, ...]]]", "cannot be replicated"),
+        ("@command\n    def put(self, n: Slot | range) -> None: ...", "range cannot be replicated"),
+    ],
+)
+def test_a_class_that_cannot_work_is_rejected_at_the_start(declaration, reason):
+    program = load(f"{DEFINITIONS}class App(Machine):\n    {declaration}")
+
+    with pytest.raises(NotPlain, match=reason):
+        EffectsLog(program["App"]())
