@@ -7,7 +7,8 @@ proofs cover. A node of 0.12.0 ignores the mark. A later one rejects it, like a 
 
 The release after 0.13.0 deletes this module. Unless the secret is optional, it then closes each
 link and rejects each RAFT PROVE for which `ConnectionTable.is_downgraded` holds. That also ends the
-proof which anybody can get today, and with which a short secret can be guessed.
+proof which anybody can get today, and with which a short secret can be guessed. The clients of an
+object can do that with `ClusterSecret.sign`, so it should then use the stretched key.
 """
 
 from typing import Final
