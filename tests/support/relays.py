@@ -7,6 +7,11 @@ from contextlib import ExitStack, suppress
 from tests.support.real_nodes import free_ports
 
 TLS_HANDSHAKE = b"\x16"
+REJECTIONS = {
+    "error": b"-ERR unknown command\r\n",
+    "close": b"",
+    "alert": bytes.fromhex("15 0303 0002 02 28"),  # handshake_failure
+}
 
 
 class Relays(ExitStack):
@@ -14,13 +19,13 @@ class Relays(ExitStack):
 
     Attributes:
         streams: What each side of each connection has sent.
-        rejects_tls: Whether to answer TLS with an error, like a proxy that knows only Redis.
+        rejection: What to answer to TLS instead of passing it on, or None.
     """
 
     def __init__(self):
         super().__init__()
         self.streams = []
-        self.rejects_tls = False
+        self.rejection = None
         self._connections = []
         self.callback(self.cut)
 
@@ -53,9 +58,9 @@ class Relays(ExitStack):
     def _serve(self, near, port):
         with suppress(OSError), near, socket.create_connection(("127.0.0.1", port)) as far:
             self._connections += [near, far]
-            if self.rejects_tls and near.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE:
+            if self.rejection is not None and near.recv(1, socket.MSG_PEEK) == TLS_HANDSHAKE:
                 near.recv(1 << 16)
-                near.sendall(b"-ERR unknown command\r\n")
+                near.sendall(self.rejection)
                 return
             replies = _start(self._copy, far, near)
             self._copy(near, far)
