@@ -74,6 +74,7 @@ class NodePlan:
     http_address: Address | None
     join_timeout_s: float | None  # limits the wait for admission
     timeout_s: float | None  # limits each later call
+    reloads_on_sighup: bool = False  # only for a command, which has its process to itself
     key_ttl_ms: int
 
     def check_protection(self) -> None:

@@ -6,6 +6,7 @@ happens, with the same id and log, when a replicated object learns of a deploy t
 """
 
 import asyncio
+import signal
 from collections.abc import Callable
 from contextlib import ExitStack
 
@@ -69,6 +70,8 @@ class ServerRunner:
         Raises:
             CannotListen: The address cannot be bound.
         """
+        if self._plan.reloads_on_sighup:
+            asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, self.reload_files)
         can_repair = self._settings.repairs and self._settings.join is not None
         if can_repair or isinstance(self._machine, ReplicatedMachine):
             self._machine.save_initial_state()
