@@ -11,7 +11,8 @@ from typing import Any, Final
 
 import attrs
 
-from leto.replicated.codec import SCALARS, NotPlain, Type, format_value, origin_of
+from leto.replicated.codec import SCALARS, NotPlain, Type, format_value
+from leto.replicated.model_parts import may_have_time
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.type_hints import walk_type
 
@@ -23,7 +24,9 @@ _UNSET: Final = object()
 def may_have_hidden_part(annotation: Type) -> bool:
     """Return whether `check_whole` is needed for a type. A subclass or `Any` has its own codec."""
     return any(
-        hasattr(part, "tzinfo") or is_pydantic_model(origin_of(part))
+        bool(part.__private_attributes__ or may_have_time(part))
+        if is_pydantic_model(part)
+        else hasattr(part, "tzinfo")
         for part, _ in walk_type(annotation)
     )
 

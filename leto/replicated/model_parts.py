@@ -18,6 +18,7 @@ from leto.replicated.encoding import to_bytes
 # ruff: noqa: ANN401 - values of any type
 
 _SCALARS: Final = frozenset((str, int, float, bool, bytes, type(None)))
+_TYPES_OF_TIMES: Final = ("datetime", "time", "any", "is-instance", "function-plain")  # in schemas
 _ITERABLES: Final = (list, tuple, set, frozenset, deque)
 
 
@@ -104,15 +105,26 @@ def _with_parts(container: Any, parts: list[Any]) -> object:
     return getattr(type(container), "_make", type(container))(parts)
 
 
-@cache
+def may_have_time(model_class: Any) -> bool:
+    """Return whether a model can have a time anywhere in its fields."""
+    return _has_schema_type(model_class, _TYPES_OF_TIMES)
+
+
 def may_have_set(model_class: Any) -> bool:
     """Return whether a model has a set anywhere in its fields' types."""
+    return _has_schema_type(model_class, ("set", "frozenset"))
+
+
+@cache
+def _has_schema_type(model_class: Any, names: tuple[str, ...]) -> bool:
+    if not model_class.__pydantic_complete__:
+        return True
     nodes = [model_class.__pydantic_core_schema__]
     for node in nodes:  # grows meanwhile
         if isinstance(node, list | tuple):
             nodes += node
         elif isinstance(node, dict):
-            if node.get("type") in ("set", "frozenset"):
+            if node.get("type") in names:
                 return True
             nodes += node.values()
     return False

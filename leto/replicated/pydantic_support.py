@@ -17,7 +17,13 @@ from typing import Any, Final
 
 from leto.levels import EXACT_EFFECTS_LEVEL, PYDANTIC_LEVEL, WHOLE_VALUES_LEVEL
 from leto.replicated.codec import Type
-from leto.replicated.model_parts import encode_zones, may_have_set, restore_zones, sort_sets
+from leto.replicated.model_parts import (
+    encode_zones,
+    may_have_set,
+    may_have_time,
+    restore_zones,
+    sort_sets,
+)
 
 UNSET: Final = "__unset__"
 RENAMED: Final = "__renamed__"
@@ -36,13 +42,14 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
     if level < PYDANTIC_LEVEL:
         return model.model_dump(mode="json")
     plain = dump_model(model)
+    stores_zones = level >= WHOLE_VALUES_LEVEL and may_have_time(model.__class__)
     if level >= EXACT_EFFECTS_LEVEL:
         for inner_model, fields in _models_in(model, plain):
             explicit = inner_model.__pydantic_fields_set__
             if not explicit.issuperset(vars(inner_model)):
                 declared = _field_names(inner_model.__class__)
                 fields[UNSET] = [name for name in declared if name not in explicit]
-            if level >= WHOLE_VALUES_LEVEL and (zones := encode_zones(inner_model)):
+            if stores_zones and (zones := encode_zones(inner_model)):
                 fields[ZONES] = zones
     if level >= WHOLE_VALUES_LEVEL and may_have_set(model.__class__):
         sort_sets(model, plain)

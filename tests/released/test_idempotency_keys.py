@@ -37,7 +37,7 @@ class Bank(Machine):
     payments: list[Payment]
 
     @command
-    def pay(self, payment: Payment, tags: dict[str, int] | None = None) -> int:  # noqa: ARG002
+    def pay(self, payment: Payment, tags: dict[str, int] | None = None) -> int:
         self.payments.append(payment)
         return len(self.payments)
 
