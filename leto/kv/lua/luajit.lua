@@ -45,10 +45,31 @@ xpcall, coroutine.resume = limit_nesting(xpcall), limit_nesting(coroutine.resume
 
 -- The steps of the functions below count in full, so that they also limit their work in C.
 
+local function abort()
+  reject_dialect()
+  error('aborted', 0)
+end
+
+-- LuaJIT also reads `0b101` and a minus sign in any base, and its `log` takes a base.
+local tonumber, log, find = tonumber, math.log, string.find
+
+function math.log(number) return (log(number)) end
+
+function _G.tonumber(...)
+  local text, base = ...
+  local number = tonumber(...)
+  if number and type(text) == 'string' then
+    local is_decimal = base == nil or tonumber(base) == 10
+    if find(text, is_decimal and '^%s*[-+]?0[bB]' or '^%s*%-') then abort() end
+  end
+  return number
+end
+
 function string.format(template, ...)
   local values, index = {...}, 0
   for conversion in gmatch(template, '%%[-+ #.%d]*(.)') do
     if conversion == 'p' then error("invalid option '%p' to 'format'", 2) end
+    if conversion == 'q' then abort() end  -- it writes other escapes
     if conversion ~= '%' then
       index = index + 1
       local kind = type(values[index])
@@ -73,10 +94,7 @@ local function ordered_next(values, key)
     local first_key = next(values)
     is_certain = next_key == nil and (first_key == nil or first_key == key)
   end
-  if not is_certain then
-    reject_dialect()
-    error('aborted', 0)
-  end
+  if not is_certain then abort() end
   if next_key == nil then return nil end
   return next_key, value
 end

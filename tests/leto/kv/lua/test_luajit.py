@@ -88,6 +88,11 @@ def test_limits_and_addresses_are_errors(text, message):
         r"return loadstring('return \'\\' .. 'x41\'')()",
         r"return type(loadstring('return \'\\' .. 'q\''))",
         "for key in pairs({[1] = 1, [2] = 1, [3] = 1, [4] = 1}) do end",
+        "for key in pairs({ -- one\n [1] = 1, -- two\n [2] = 1}) do end",
+        "for key in pairs({--[[one]] [1] = 1, --[[two]] [2] = 1}) do end",
+        r"return ('%q'):format('\r')",
+        "return tonumber('0b101')",
+        "return tonumber('-ff', 16)",
     ],
 )
 def test_a_script_that_luajit_could_change_gets_an_error(text):
@@ -104,6 +109,7 @@ def test_a_script_that_luajit_could_change_gets_an_error(text):
         "for key in pairs(list) do seen[key], list[key] = key, nil end",
         "for key in pairs({only = 1}) do seen[1] = key end",
         "table.foreach(list, function(key) seen[#seen + 1] = key end)",
+        "seen = {tostring(math.log(8, 2)), tonumber('-5'), tonumber('0b1', 16), tonumber('x')}",
         "seen = {next({}) == nil, next(list)}",
         "seen = {cjson.encode({list, {only = 1}}), cmsgpack.pack(list, {only = 1})}",
         'seen = {{map = {only = 1}}, {set = list}, cjson.decode(\'{"a": 1, "b": 2}\').b}',
