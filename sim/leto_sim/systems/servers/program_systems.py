@@ -18,6 +18,7 @@ from leto_sim.runs.answers import Answer, MaybeApplied, NotApplied
 from leto_sim.runs.clients import ClientGroup
 from leto_sim.runs.system_under_test import SystemUnderTest
 from leto_sim.runs.workload_clients import WorkloadClients
+from leto_sim.systems.servers.clients.object_clients import ConnectedPrograms
 from leto_sim.systems.servers.clients.objects import Callers, ReferenceObject
 from leto_sim.systems.servers.clients.program_clients import (
     ProgramClient,
@@ -223,29 +224,29 @@ class MachineSystem(ServerSystem):
 class _ObjectCallers(ClientGroup):
     """The programs that call the commands of a replicated object."""
 
-    _callers: Callers
+    callers: Callers
 
     def __init__(self, system: ServerSystem) -> None:
         self._system = system
 
     def start(self) -> None:
-        self._callers = Callers(self._system.cluster, stream(self._system.seed, "callers"))
+        self.callers = Callers(self._system.cluster, stream(self._system.seed, "callers"))
 
     def await_progress(self) -> None:
         """Run until one more call has returned a result."""
-        callers = self._callers
+        callers = self.callers
         count_before = callers.result_count
         self._system.run_until(lambda: callers.result_count > count_before, "no call succeeds")
 
     def stop(self) -> None:
-        self._callers.is_over = True
+        self.callers.is_over = True
 
     def await_answers(self) -> None:
         """Run while calls return, or while the node that is furthest behind catches up.
 
         A call has no timeout, and a node that has been cut off may have hundreds of them queued.
         """
-        callers = self._callers
+        callers = self.callers
 
         def has_progressed(count_before: int, lag_before: int) -> bool:
             return (
@@ -265,7 +266,7 @@ class _ObjectCallers(ClientGroup):
         """Check each running node's object against the outcomes of all calls."""
         for machine in self._system.cluster.machines:
             if machine.incarnation is not None:
-                self._callers.check(machine.incarnation)
+                self.callers.check(machine.incarnation)
 
 
 class ObjectSystem(ServerSystem):
@@ -286,7 +287,12 @@ class ObjectSystem(ServerSystem):
         }
         super().__init__(evolve_nested(scenario, {"config": trailing}), under_test, **options)
         self.checkers.safety.set_reference(ReferenceObject)
-        self.clients.append(_ObjectCallers(self))
+        self._hosts_programs = _ObjectCallers(self)
+        self.clients.append(self._hosts_programs)
+
+    def add_connected_programs(self) -> None:
+        """Let programs that are no members use the object too. Call this before the start."""
+        self.clients.append(ConnectedPrograms(self, lambda: self._hosts_programs.callers))
 
     def _check_idle_nodes(self) -> None:
         """Check nothing: the programs keep watching their objects, so no node is idle."""

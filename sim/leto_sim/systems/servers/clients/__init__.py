@@ -4,5 +4,5 @@
 - `workloads`, `command_fuzzer`, `feature_fuzzer`: the requests of such clients. `groups` adds them
   to a system.
 - `program_clients`, `objects`: programs that embed a server, and use a state machine or a
-  replicated object.
+  replicated object. `object_clients` use that object over the network.
 """
