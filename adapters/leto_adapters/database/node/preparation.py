@@ -21,6 +21,7 @@ from leto_adapters.runtime.resources import raise_file_limit
 
 _LOADED_ON_DEMAND: Final = (
     "concurrent.futures.thread",
+    "_strptime",
     "encodings.ascii",
     "encodings.idna",
     "leto.kv.builtin_commands",  # for the reply to an unknown command
