@@ -198,6 +198,15 @@ def test_xdist_and_coverage_work_through_a_fresh_process(tmp_path):
     assert re.search(r"test_it.py +\d+ +\d+ +[1-9]\d%", printed)
 
 
+def test_coverage_with_a_context_for_each_test_does_not_prevent_the_search(tmp_path):
+    coverage = "-p", "pytest_cov.plugin", "--cov=test_it", "--cov-context=test", "-Wignore"
+
+    printed = run(with_suite(tmp_path), "--leto-races", "--leto-seeds=1", *coverage, "-knew_inst")
+
+    assert "1 searched (0 with a race)" in printed
+    assert re.search(r"test_it.py +\d+ +\d+ +[1-9]\d%", printed)
+
+
 def test_a_fresh_process_that_cannot_fork_either_does_the_search_itself(tmp_path):
     printed = run(with_suite(tmp_path, FOREIGN_THREAD), "--leto-races", UNCONFINED, "-k", RACE)
 
