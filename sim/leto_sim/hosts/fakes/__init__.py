@@ -17,7 +17,7 @@ import tempfile
 import uuid
 import weakref
 from collections.abc import Callable, Generator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from typing import Any
 
 from leto_sim.hosts.fakes import (
@@ -40,7 +40,7 @@ from leto_sim.hosts.fakes import (
     unsupported,
 )
 from leto_sim.hosts.fakes.fake import Fake
-from leto_sim.hosts.fakes.patching import patch_everywhere, patch_method
+from leto_sim.hosts.fakes.patching import patch_everywhere, patch_methods
 from leto_sim.hosts.native import on_symbol_loaded
 from leto_sim.hosts.process import current_process
 
@@ -62,6 +62,7 @@ _MODULES = (
     unhandled,
     unsupported,
 )
+_METHODS = [patch for module in _MODULES for patch in module.METHODS]
 
 
 class _Installed:
@@ -115,10 +116,7 @@ def install_fakes() -> Generator[None]:
         return
     _Installed.is_active = True
     try:
-        with patch_everywhere(_all_fakes), system.simulated_uuids(), ExitStack() as method_patches:
-            for module in _MODULES:
-                for cls, method_name, method in module.METHODS:
-                    method_patches.enter_context(patch_method(cls, method_name, method))
+        with patch_everywhere(_all_fakes), system.simulated_uuids(), patch_methods(_METHODS):
             yield
     finally:
         _Installed.is_active = False

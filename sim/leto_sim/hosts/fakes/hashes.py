@@ -14,47 +14,41 @@ import inspect
 import queue
 import socketserver
 import threading
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from concurrent.futures._base import _AcquireFutures
 from functools import partial
 from typing import Any, Final
 
 from leto_sim.hosts import locks
 from leto_sim.hosts.current import CURRENT
-from leto_sim.hosts.fakes.fake import Function, Wrapper, fake_method
+from leto_sim.hosts.fakes.fake import Function, MethodPatch, Wrapper, fake_method
 from leto_sim.hosts.process import Process, current_process
 
 _HASH: Final = "__leto_hash__"  # an attribute; the underscores hide it from the watch of packages
-_CLASSES: Final = (
-    *(asyncio.Future, vars(asyncio.futures)["_PyFuture"], concurrent.futures.Future),
+_NO_HASH: Final = -1  # its default in each class; Python never computes this hash
+_HASHED_AT_INIT: Final = (
     *(asyncio.Barrier, asyncio.Condition, asyncio.Event, asyncio.Lock, asyncio.Semaphore),
     *(asyncio.Queue, asyncio.Server, asyncio.StreamReader, asyncio.StreamWriter),
-    *(asyncio.BaseTransport, asyncio.TaskGroup, asyncio.Timeout),
+    *(asyncio.BaseTransport, asyncio.TaskGroup, concurrent.futures.Future),
     *(threading.Barrier, threading.Condition, threading.Event, threading.Semaphore),
     *(queue.Queue, vars(queue)["_PySimpleQueue"]),
     *(http.client.HTTPConnection, socketserver.BaseRequestHandler, socketserver.BaseServer),
 )
-# These get their hashes in `threads`, as tasks do. A socket has that of its descriptor.
-_OTHER_CLASSES: Final = (
+# `threads` gives these their hashes, and tasks too. A socket has a number of its own.
+_HASHED_ELSEWHERE: Final = (
     asyncio.BaseEventLoop,
     concurrent.futures.ThreadPoolExecutor,
     threading.Thread,
 )
+# A protocol seldom calls an inherited `__init__`, and most locks and futures are never hashed.
+_HASHED_AT_FIRST_USE: Final = (asyncio.BaseProtocol, locks.Lock, locks.RLock)
+_FUTURES: Final = (asyncio.Future, vars(asyncio.futures)["_PyFuture"])
 
 
-def set_hash(instance: object, value: int) -> None:
+def set_hash(instance: Any, value: int) -> None:
     """Give a new object its hash, unless its subclass has already put it into a set."""
-    if _find_hash(instance) is None:
-        with suppress(AttributeError):  # it has only slots
-            object.__setattr__(instance, _HASH, value)
-
-
-def _find_hash(instance: object) -> int | None:
-    try:
-        value: int = object.__getattribute__(instance, _HASH)  # it calls no `__getattr__`
-    except AttributeError:
-        return None
-    return value
+    if instance.__leto_hash__ == _NO_HASH and type(instance).__dictoffset__:  # not only slots
+        object.__setattr__(instance, _HASH, value)
 
 
 def draw_hash(process: Process, instance: object) -> None:
@@ -79,17 +73,25 @@ def _init(
     real_init(instance, *arguments, **options)
 
 
-def _hash_of(instance: object) -> int:
-    if (value := _find_hash(instance)) is None:
+def _hash_of(instance: Any) -> int:
+    value: int = instance.__leto_hash__
+    if value == _NO_HASH:
         set_hash(instance, value := object.__hash__(instance))
     return value
 
 
-def _hash_of_protocol(protocol: object) -> int:
-    """Draw a hash at its first use, because a protocol seldom calls an inherited `__init__`."""
-    if _find_hash(protocol) is None and (process := current_process()):
-        draw_hash(process, protocol)
-    return _hash_of(protocol)
+def _hash_at_first_use(instance: Any) -> int:
+    if instance.__leto_hash__ == _NO_HASH and (process := current_process()):
+        draw_hash(process, instance)
+    return _hash_of(instance)
+
+
+def _hash_of_future(future: Any) -> int:
+    """Return the hash of an asyncio future, which is new if its loop is."""
+    if future.__leto_hash__ == _NO_HASH and (process := current_process()):
+        is_new = getattr(future, "_loop", None) in process.loops
+        set_hash(future, _next_hash(process, future) if is_new else object.__hash__(future))
+    return _hash_of(future)
 
 
 def _order_locks(_process: Process, _real: Function, holder: Any, futures: Iterable[Any]) -> None:
@@ -105,10 +107,16 @@ def _as_completed(process: Process, real: Function, fs: Any, **options: Any) -> 
     return real([*map(asyncio.ensure_future, awaitables)], **options)
 
 
+def _patch_hash(classes: Iterable[type], method: Function) -> Iterator[MethodPatch]:
+    for cls in classes:
+        yield from ((cls, _HASH, _NO_HASH), (cls, "__hash__", method))
+
+
 FAKES: Final = [Wrapper(asyncio.as_completed, _as_completed)]
 METHODS: Final = [
-    *(fake_method(cls, "__init__", _init) for cls in (*_CLASSES, locks.Lock, locks.RLock)),
-    *((cls, "__hash__", _hash_of) for cls in (*_CLASSES, *_OTHER_CLASSES, locks.Lock, locks.RLock)),
-    (asyncio.BaseProtocol, "__hash__", _hash_of_protocol),
-    fake_method(vars(concurrent.futures._base)["_AcquireFutures"], "__init__", _order_locks),  # noqa: SLF001
+    *_patch_hash(_HASHED_AT_INIT + _HASHED_ELSEWHERE, _hash_of),
+    *_patch_hash(_HASHED_AT_FIRST_USE, _hash_at_first_use),
+    *_patch_hash(_FUTURES, _hash_of_future),
+    *(fake_method(cls, "__init__", _init) for cls in _HASHED_AT_INIT),
+    fake_method(_AcquireFutures, "__init__", _order_locks),
 ]

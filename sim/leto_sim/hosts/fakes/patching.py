@@ -10,7 +10,7 @@ import gc
 import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from types import BuiltinMethodType, CellType, FunctionType
 from typing import Any, Final, Protocol
 
@@ -39,7 +39,7 @@ class _Binding:
 
     def swap(self, value: object, expected: object) -> None:
         """Set the reference to `value`, provided that it still holds `expected`."""
-        is_item = isinstance(self.owner, dict | list)
+        is_item = isinstance(self.owner, (dict, list))  # a union would be built in each call
         try:
             current = self.owner[self.key] if is_item else getattr(self.owner, self.key)
         except AttributeError, LookupError:
@@ -172,21 +172,32 @@ def _type_dict(cls: type) -> dict[str, Any]:
     return attributes
 
 
-@contextmanager
-def patch_method(cls: type, method_name: str, method: object) -> Generator[None]:
+def patch_method(cls: type, method_name: str, method: object) -> AbstractContextManager[None]:
     """Replace a method of a type for the duration of the block, even of a C type."""
-    original_method = vars(cls).get(method_name)  # None if it is inherited
+    return patch_methods([(cls, method_name, method)])
+
+
+@contextmanager
+def patch_methods(patches: Sequence[tuple[type, str, object]]) -> Generator[None]:
+    """Do the same as `patch_method` for many methods, in much less time than separate blocks."""
+    originals = []
     try:
-        _set_method(cls, method_name, method)
+        for cls, name, method in patches:
+            originals.append((cls, name, vars(cls).get(name)))  # None if it is inherited
+            _set_method(cls, name, method)
         yield
     finally:
-        _set_method(cls, method_name, original_method)
+        for cls, name, original in reversed(originals):
+            _set_method(cls, name, original)
 
 
 def _set_method(cls: type, name: str, method: object) -> None:
     """Set a method of any class, or delete it if `method` is None."""
     if not cls.__flags__ & _IMMUTABLE_TYPE:
-        delattr(cls, name) if method is None else setattr(cls, name, method)
+        if method is not None:
+            setattr(cls, name, method)
+        elif name in vars(cls):
+            delattr(cls, name)
     elif name in _SLOT_METHODS:  # only `setattr` updates a slot, also in the subclasses
         flags = ctypes.c_ulong.from_address(id(cls) + _FLAGS_OFFSET)
         assert flags.value == cls.__flags__, "this Python has another layout of types"
@@ -197,7 +208,7 @@ def _set_method(cls: type, name: str, method: object) -> None:
             flags.value |= _IMMUTABLE_TYPE
     else:
         if method is None:
-            del _type_dict(cls)[name]
+            _type_dict(cls).pop(name, None)
         else:
             _type_dict(cls)[name] = method
         ctypes.pythonapi.PyType_Modified(ctypes.py_object(cls))  # invalidate the method cache
