@@ -40,6 +40,13 @@ def test_a_misspelt_method_does_not_fall_back_on_the_inherited_one(name, meant):
         subclass(CommandWorkload, name)
 
 
+def test_a_misspelt_static_method_of_a_mixin_is_rejected_too():
+    mixin = type("Mixin", (), {"chek": staticmethod(lambda _: None)})
+
+    with pytest.raises(TypeError, match="name it check,"):
+        type(Workload)("Mine", (mixin, CommandWorkload), {})
+
+
 def test_a_helper_may_have_a_similar_name():
     class Mine(CommandWorkload):
         def draw(self, rng, habits):
