@@ -15,6 +15,7 @@ import sqlite3
 import sys
 import tempfile
 from _multiprocessing import SemLock  # type: ignore[import-not-found]  # it has no stubs
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,7 +23,9 @@ from typing import Final
 
 from leto_sim.races import landlock
 
+_DEVICES: Final = Path("/dev/full"), Path("/dev/null"), Path("/dev/zero")  # writes change nothing
 _MAP_FIXED: Final = 0x10
+_COPIED_BYTES_MAX: Final = 1 << 28
 _SEMAPHORE_BYTES: Final = 128  # `sem_t` is at most this large, with glibc and with musl
 # A line of /proc/self/maps, for a writable shared mapping: its addresses, offset and path.
 _SHARED_MAPPING: Final = re.compile(rb"(?m)^(\w+)-(\w+) rw-s (\w+) \S+ \d+ +(/.*)$")
@@ -37,7 +40,7 @@ def confine(directory: Path) -> None:
     temporary = directory / "temp"
     temporary.mkdir()
     _make_mappings_private()
-    landlock.confine_to(directory)
+    landlock.confine_to(directory, [*filter(Path.exists, _DEVICES), *_deleted_files()])
     sys.dont_write_bytecode = True
     tempfile.tempdir = os.environ["TMPDIR"] = str(temporary)
     with closing(sqlite3.connect(":memory:")) as connection:  # SQLite reads TMPDIR only once
@@ -64,16 +67,36 @@ def _move_files_of_hypothesis(directory: Path) -> None:
 
 def _make_mappings_private() -> None:
     """Map each file that is mapped for writing again, so that changes stay in this process."""
+    for *numbers, name in _SHARED_MAPPING.findall(Path("/proc/self/maps").read_bytes()):
+        start, end, offset = (int(number, 16) for number in numbers)
+        if (path := Path(os.fsdecode(name))).is_file():
+            with path.open("rb") as file:
+                _map_privately(range(start, end), file.fileno(), offset)
+        elif not path.exists():  # it is deleted, but may have another name or another user
+            if end - start > _COPIED_BYTES_MAX:
+                raise OSError(f"{path} is mapped for writing")
+            with Path("/proc/self/mem").open("rb", 0) as memory:
+                content = os.pread(memory.fileno(), end - start, start)
+            _map_privately(range(start, end))
+            ctypes.memmove(start, content, len(content))
+
+
+def _map_privately(addresses: range, descriptor: int = -1, offset: int = 0) -> None:
+    """Replace the memory at these addresses with a private mapping of a file, or with zeros."""
     map_file = ctypes.CDLL(None).mmap
     map_file.restype = ctypes.c_size_t
     map_file.argtypes = ctypes.c_size_t, ctypes.c_size_t, *[ctypes.c_int] * 3, ctypes.c_long
-    access, flags = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_PRIVATE | _MAP_FIXED
-    for *numbers, name in _SHARED_MAPPING.findall(Path("/proc/self/maps").read_bytes()):
-        start, end, offset = (int(number, 16) for number in numbers)
-        if (path := Path(os.fsdecode(name))).is_file():  # neither a device, nor deleted
-            with path.open("rb") as file:
-                if map_file(start, end - start, access, flags, file.fileno(), offset) != start:
-                    raise OSError(f"{path} is mapped for writing")
+    start, access = addresses.start, mmap.PROT_READ | mmap.PROT_WRITE
+    flags = mmap.MAP_PRIVATE | _MAP_FIXED | (mmap.MAP_ANONYMOUS if descriptor < 0 else 0)
+    if map_file(start, len(addresses), access, flags, descriptor, offset) != start:
+        raise OSError("a file is mapped for writing")
+
+
+def _deleted_files() -> Iterator[Path]:
+    """Yield the open files without a name. /dev/stdout leads to one while pytest captures it."""
+    for path in list(Path("/proc/self/fd").iterdir()):
+        if path.is_file() and not path.stat().st_nlink and "/memfd:" not in str(path.readlink()):
+            yield path
 
 
 def _new_semaphore(kind: int, value: int, value_max: int, *_name: object) -> object:

@@ -47,6 +47,10 @@ def pretend_version(version):
 CHANGES_IN_C = """
 with open("mapped", "r+b") as file:
     MAPPED = mmap.mmap(file.fileno(), 0)
+os.link("linked", "second name")
+with open("second name", "r+b") as file:
+    UNLINKED = mmap.mmap(file.fileno(), 0)
+os.remove("second name")
 
 @pytest.mark.parametrize("name", APPENDED)
 def test_harm_by_appending(name):
@@ -56,7 +60,8 @@ def test_harm_by_deleting():
     libc.unlink(os.fsencode(min(Path("queue").iterdir())))
 
 def test_harm_by_mapping():
-    MAPPED[MAPPED.find(b".")] = ord("x")
+    for mapped in MAPPED, UNLINKED:
+        mapped[mapped.find(b".")] = ord("x")
 
 def test_harm_by_attaching():
     database = sqlite3.connect(":memory:", isolation_level=None)
@@ -73,7 +78,8 @@ def test_only_the_ordinary_run_changes_older_files_through_c_code(tmp_path):
         (tmp_path / folder).mkdir()
     for number in range(9):
         (tmp_path / "queue" / str(number)).touch()
-    (tmp_path / "mapped").write_text("." * 99)
+    for name in "mapped", "linked":
+        (tmp_path / name).write_text("." * 99)
     with closing(sqlite3.connect(tmp_path / "real.db")) as database:
         database.execute("create table runs (mark)")
 
@@ -84,7 +90,7 @@ def test_only_the_ordinary_run_changes_older_files_through_c_code(tmp_path):
         assert ["x"] * 3 == [(tmp_path / name).read_text() for name in appended]
 
     assert 8 == len(list((tmp_path / "queue").iterdir()))
-    assert 1 == (tmp_path / "mapped").read_text().count("x")
+    assert [1, 1] == [(tmp_path / name).read_text().count("x") for name in ("mapped", "linked")]
     with closing(sqlite3.connect(tmp_path / "real.db")) as database:
         assert [(1,)] == database.execute("select * from runs").fetchall()
     assert "5 searched (0 with a race)" in printed
@@ -219,7 +225,7 @@ import multiprocessing.pool
 from hypothesis import given, settings, strategies
 
 def test_own_temporary_files():
-    with tempfile.TemporaryDirectory() as folder, open(os.devnull, "w"):
+    with tempfile.TemporaryDirectory() as folder, open(os.devnull, "w"), open("/dev/stderr", "w"):
         assert append_in_c(Path(folder, "log"))
 
 def test_own_temporary_table():
