@@ -2,11 +2,13 @@
 
 import asyncio
 import concurrent.futures
+import dataclasses
 import http.client
 import queue
 import socket
 import threading
 import time
+import warnings
 
 import pytest
 
@@ -84,9 +86,57 @@ async def order_of_cancelling_eager_tasks():
     return order
 
 
+async def order_of_closing_generators():
+    order = []
+
+    async def generate(number):
+        try:
+            yield
+        finally:
+            order.append(number)
+
+    generators = [generate(number) for number in range(COUNT)]
+    for generator in generators:
+        await anext(generator)
+    await asyncio.get_running_loop().shutdown_asyncgens()
+    return order
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="AnyIO cancels nested scopes in the order of their addresses, so a rerun may differ; repeat the search",
+    raises=AssertionError,
+)
+def test_one_seed_gives_one_order_of_cancelled_scopes():
+    pytest.importorskip("anyio")
+
+    async def main():
+        import anyio  # noqa: PLC0415 - it is optional
+
+        order = []
+
+        async def wait(number):
+            with anyio.CancelScope():
+                try:
+                    await anyio.sleep(10)
+                finally:
+                    order.append(number)
+
+        async with anyio.create_task_group() as group:
+            for number in range(COUNT):
+                group.start_soon(wait, number)
+            await anyio.sleep(1)
+            group.cancel_scope.cancel()
+        return order
+
+    with warnings.catch_warnings(action="ignore"):  # about AnyIO's shared state
+        assert 1 == len(orders_of(main))
+
+
 @pytest.mark.parametrize(
     "main",
     [
+        order_of_closing_generators,
         order_of_sets,
         order_of_connections,
         order_of_jobs,
@@ -125,6 +175,19 @@ def test_no_set_loses_a_member():
         return Registered(registry) in registry and all(key in EARLIER for key in list(EARLIER))
 
     assert HostWorld(1).run(test)
+
+
+def test_a_subclass_keeps_the_hash_of_its_other_base_and_its_attributes():
+    @dataclasses.dataclass(frozen=True)
+    class Keyed: ...
+
+    class Job(threading.Event, Keyed): ...
+
+    def test(_):
+        (connection,) = {Connection()}
+        return len({Job(), Job()}), vars(connection)
+
+    assert (1, {"unread": b""}) == HostWorld(1).run(test)
 
 
 def test_tasks_and_futures_keep_their_classes_and_are_as_before_after_the_run():

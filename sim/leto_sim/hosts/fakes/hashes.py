@@ -14,18 +14,19 @@ import inspect
 import queue
 import socketserver
 import threading
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable
 from concurrent.futures._base import _AcquireFutures
 from functools import partial
 from typing import Any, Final
+from weakref import WeakKeyDictionary, ref
 
 from leto_sim.hosts import locks
 from leto_sim.hosts.current import CURRENT
 from leto_sim.hosts.fakes.fake import Function, MethodPatch, Wrapper, fake_method
 from leto_sim.hosts.process import Process, current_process
 
-_HASH: Final = "__leto_hash__"  # an attribute; the underscores hide it from the watch of packages
-_NO_HASH: Final = -1  # its default in each class; Python never computes this hash
+# By the ID of each object. An attribute would show in `vars`, and would be copied with the object.
+_HASHES: Final[dict[int, tuple[int, ref[object]]]] = {}
 _HASHED_AT_INIT: Final = (
     *(asyncio.Barrier, asyncio.Condition, asyncio.Event, asyncio.Lock, asyncio.Semaphore),
     *(asyncio.Queue, asyncio.Server, asyncio.StreamReader, asyncio.StreamWriter),
@@ -45,10 +46,25 @@ _HASHED_AT_FIRST_USE: Final = (asyncio.BaseProtocol, locks.Lock, locks.RLock)
 _FUTURES: Final = (asyncio.Future, vars(asyncio.futures)["_PyFuture"])
 
 
-def set_hash(instance: Any, value: int) -> None:
+class OrderedWeakSet(WeakKeyDictionary[Any, None]):
+    """A weak set in the order of insertion, for objects whose hashes cannot be replaced."""
+
+    def add(self, member: object) -> None:
+        self[member] = None
+
+    def discard(self, member: object) -> None:
+        self.pop(member, None)
+
+
+def set_hash(instance: object, value: int) -> None:
     """Give a new object its hash, unless its subclass has already put it into a set."""
-    if instance.__leto_hash__ == _NO_HASH and type(instance).__dictoffset__:  # not only slots
-        object.__setattr__(instance, _HASH, value)
+    if _find_hash(instance) is None and type(instance).__weakrefoffset__:
+        _HASHES[id(instance)] = value, ref(instance, partial(_HASHES.pop, id(instance)))
+
+
+def _find_hash(instance: object) -> int | None:
+    known = _HASHES.get(id(instance))  # one that a finalizer has added may outlive its object
+    return known[0] if known and known[1]() is instance else None
 
 
 def draw_hash(process: Process, instance: object) -> None:
@@ -73,25 +89,26 @@ def _init(
     real_init(instance, *arguments, **options)
 
 
-def _hash_of(instance: Any) -> int:
-    value: int = instance.__leto_hash__
-    if value == _NO_HASH:
-        set_hash(instance, value := object.__hash__(instance))
-    return value
+def _is_new_future(process: Process, future: object) -> bool:
+    return getattr(future, "_loop", None) in process.loops
 
 
-def _hash_at_first_use(instance: Any) -> int:
-    if instance.__leto_hash__ == _NO_HASH and (process := current_process()):
-        draw_hash(process, instance)
-    return _hash_of(instance)
+def _patch_hash(cls: Any, is_new: Callable[[Process, object], bool]) -> MethodPatch:
+    """Return a `__hash__`. An object without a hash draws one if it `is_new`."""
 
+    def get_hash(instance: object) -> int:
+        inherited: Callable[[object], int] = super(cls, type(instance)).__hash__  # type: ignore[assignment,unused-ignore]  # it is unbound
+        if inherited is not object.__hash__:  # a later base class defines equality
+            return inherited(instance)
+        if (known := _find_hash(instance)) is not None:
+            return known
+        process, value = current_process(), object.__hash__(instance)
+        if process and type(instance).__weakrefoffset__ and is_new(process, instance):
+            value = _next_hash(process, instance)
+        set_hash(instance, value)
+        return value
 
-def _hash_of_future(future: Any) -> int:
-    """Return the hash of an asyncio future, which is new if its loop is."""
-    if future.__leto_hash__ == _NO_HASH and (process := current_process()):
-        is_new = getattr(future, "_loop", None) in process.loops
-        set_hash(future, _next_hash(process, future) if is_new else object.__hash__(future))
-    return _hash_of(future)
+    return cls, "__hash__", get_hash
 
 
 def _order_locks(_process: Process, _real: Function, holder: Any, futures: Iterable[Any]) -> None:
@@ -107,16 +124,11 @@ def _as_completed(process: Process, real: Function, fs: Any, **options: Any) -> 
     return real([*map(asyncio.ensure_future, awaitables)], **options)
 
 
-def _patch_hash(classes: Iterable[type], method: Function) -> Iterator[MethodPatch]:
-    for cls in classes:
-        yield from ((cls, _HASH, _NO_HASH), (cls, "__hash__", method))
-
-
 FAKES: Final = [Wrapper(asyncio.as_completed, _as_completed)]
 METHODS: Final = [
-    *_patch_hash(_HASHED_AT_INIT + _HASHED_ELSEWHERE, _hash_of),
-    *_patch_hash(_HASHED_AT_FIRST_USE, _hash_at_first_use),
-    *_patch_hash(_FUTURES, _hash_of_future),
+    *(_patch_hash(cls, lambda *_: False) for cls in _HASHED_AT_INIT + _HASHED_ELSEWHERE),
+    *(_patch_hash(cls, lambda *_: True) for cls in _HASHED_AT_FIRST_USE),
+    *(_patch_hash(cls, _is_new_future) for cls in _FUTURES),
     *(fake_method(cls, "__init__", _init) for cls in _HASHED_AT_INIT),
     fake_method(_AcquireFutures, "__init__", _order_locks),
 ]
