@@ -40,12 +40,19 @@ def waiting_for(
 
 def describe_threads(threads: Iterable[SimulatedThread]) -> Iterator[str]:
     """Yield, for each thread that has not ended, the lines at which it waits."""
+    for thread, stack in stacks_of_threads(threads):
+        yield from _describe_stack(f"{thread.process.name}, {thread.label}", stack)
+
+
+def stacks_of_threads(
+    threads: Iterable[SimulatedThread],
+) -> Iterator[tuple[SimulatedThread, list[FrameType]]]:
+    """Yield each thread that has not ended with its frames, the innermost first."""
     innermost_frames = sys._current_frames()  # noqa: SLF001 - documented
     for thread in threads:
         innermost = innermost_frames.get(thread.real_thread.ident or 0)
         if innermost is not None and not thread.is_done:
-            stack = [frame for frame, _ in walk_stack(innermost)]
-            yield from _describe_stack(f"{thread.process.name}, {thread.label}", stack)
+            yield thread, [frame for frame, _ in walk_stack(innermost)]
 
 
 def describe_tasks(host: str, loop: asyncio.AbstractEventLoop) -> Iterator[str]:

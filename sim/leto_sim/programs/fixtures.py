@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import attrs
 
+from leto_sim.hosts.frames import is_installed
 from leto_sim.hosts.isolation.marshalling import SCALAR_TYPES
 
 if TYPE_CHECKING:
@@ -56,6 +57,17 @@ class BoundTest:
         return sum(
             value is _FRESH and not _is_parameter(item._fixtureinfo.name2fixturedefs[name][-1])  # noqa: SLF001
             for name, value in item.funcargs.items()
+        )
+
+    def has_own_fixture(self, name: str) -> bool:
+        """Return whether the user or pytest itself, and not a plugin, defines this fixture."""
+        if self.request is None:
+            return False
+        definitions = self.request._fixturemanager.getfixturedefs(name, self.request.node) or ()  # noqa: SLF001
+        return any(
+            each.func.__module__.startswith("_pytest.")
+            or not is_installed(inspect.getfile(each.func))
+            for each in definitions
         )
 
     def describe_shared_fixtures(self) -> Iterator[str]:

@@ -47,6 +47,10 @@ class Store(Machine):
         return self.total
 
     @command
+    def append(self, number: int) -> None:
+        self.unsent.add(number)
+
+    @command
     def mark_sent(self, number: int) -> None:
         self.unsent.discard(number)
 
@@ -328,5 +332,40 @@ def job_runs_twice(is_repaired):
         await retry(a.jobs.put.once, "key", "job")
         await gather(consume(a), consume(b))
         assert len(done) <= 1
+
+    return test
+
+
+@caller
+def failed_call_goes_to_the_end(is_repaired):
+    @world.replicas(Store)
+    async def test(a):
+        waiting = [1, 2]
+        while waiting:
+            number = waiting.pop(0)
+            try:
+                await a.append(number)
+            except NotDone:
+                waiting.insert(0 if is_repaired else len(waiting), number)
+        assert [1, 2] == await retry(a.read, lambda store: list(store.unsent))
+
+    return test
+
+
+@caller
+def quick_job_and_a_late_host(is_repaired):
+    @world.replicas(Store)
+    async def test(a, b):
+        reports = []
+
+        async def at_noon(store):
+            with suppress(LeaseUnavailable, LeaseLost, NotDone):
+                async with store.lock("report", timeout_s=0):
+                    if not is_repaired or 1 == await store.add():
+                        await sleep(1)
+                        reports.append(store.node.name)
+
+        await gather(at_noon(a), at_noon(b))
+        assert len(reports) <= 1
 
     return test
