@@ -1,6 +1,7 @@
 """The parts of a value that `==` ignores, and that a round trip can therefore drop unnoticed.
 
 These are the zone of a time, if it has rules for other dates, and a model's private attributes.
+The comparison of fields also leaves out its extra fields.
 """
 
 from collections import deque
@@ -24,11 +25,15 @@ _UNSET: Final = object()
 def may_have_hidden_part(annotation: Type) -> bool:
     """Return whether `check_whole` is needed for a type. A subclass or `Any` has its own codec."""
     return any(
-        bool(part.__private_attributes__ or may_have_time(part))
+        bool(part.__private_attributes__ or may_have_time(part) or _allows_extras(part))
         if is_pydantic_model(part)
         else hasattr(part, "tzinfo")
         for part, _ in walk_type(annotation)
     )
+
+
+def _allows_extras(model_class: Type) -> bool:
+    return bool(model_class.model_config.get("extra") == "allow")
 
 
 def check_whole(value: object, decoded: object, decode_again: Callable[[], object]) -> None:
@@ -47,7 +52,12 @@ def _find_loss(value: object, decoded: object, decode_again: Callable[[], object
         if isinstance(part, datetime | time):
             zone = part.tzinfo
             if zone is not None and zone.utcoffset(None) is None and str(zone) != str(copy.tzinfo):
-                return f"the time would lose its zone {zone}. Use astimezone(UTC), or store a ZoneInfo in a command"
+                return (
+                    f"the time would lose its zone {zone}. Use astimezone(UTC). Only a ZoneInfo is"
+                    " stored, and not in an outermost RootModel or in a model that __init__ assigns"
+                )
+        elif _as_json(part.__pydantic_extra__) != _as_json(copy.__pydantic_extra__):
+            return "an extra field would arrive with a type of JSON. Declare it"
         else:
             for name in _differing_attributes(part, copy):
                 lost_names[position, name] = f"{type(part).__name__}.{name}"
@@ -55,8 +65,17 @@ def _find_loss(value: object, decoded: object, decode_again: Callable[[], object
         for name in _differing_attributes(*pair):
             lost_names.pop((position, name), None)
     for name in lost_names.values():
-        return f"the private attribute {name} would be lost. Make it a field or a cached_property"
+        return f"the private attribute {name} would be lost. Make it a field"
     return None
+
+
+def _as_json(value: object) -> object:
+    """Overlook that a tuple becomes a list, as everywhere, and that NaN does not equal itself."""
+    if isinstance(value, dict):
+        return {key: _as_json(part) for key, part in value.items()}
+    if isinstance(value, list | tuple):
+        return list(map(_as_json, value))
+    return repr(value) if type(value) is float else value
 
 
 def _differing_attributes(model: object, copy: object) -> list[str]:
@@ -76,13 +95,10 @@ def _is_equal(first: object, second: object) -> bool:
 
 
 def _pairs_in(value: Any, copy: Any) -> Iterator[tuple[Any, Any]]:
-    """Yield each time, and each model with private attributes, in a value and in its copy."""
+    """Yield each time, and each model, in a value and in its copy."""
     pairs = [(value, copy)]
     for part, copied in pairs:  # grows meanwhile
-        if (
-            isinstance(part, datetime | time)
-            or getattr(part, "__pydantic_private__", None) is not None
-        ):
+        if isinstance(part, datetime | time) or hasattr(type(part), "__pydantic_fields_set__"):
             yield part, copied
         inner_pairs = zip(_parts_of(part), _parts_of(copied), strict=False)
         pairs += [pair for pair in inner_pairs if type(pair[0]) not in SCALARS]

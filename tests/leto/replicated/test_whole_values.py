@@ -1,6 +1,7 @@
 """A value arrives whole on every host and after a restart, or it is refused."""
 
 import pytest
+from pydantic import TypeAdapter
 
 from leto.control_commands import level_command
 from leto.levels import UNWRAPPED_TYPES_LEVEL, WHOLE_VALUES_LEVEL
@@ -193,3 +194,18 @@ def test_a_class_that_cannot_work_is_rejected_at_the_start(declaration, reason):
 
     with pytest.raises(NotPlain, match=reason):
         EffectsLog(program["App"]())
+
+
+def test_an_extra_field_that_would_become_text_is_refused():
+    model = 'class Open(BaseModel, frozen=True, extra="allow"): pass'
+    program = load(DEFINITIONS + model + STORE.format(kind="Open", value="Open(n=[1.5])"))
+
+    with pytest.raises(NotPlain, match="an extra field would arrive"):
+        EffectsLog(program["App"]()).call("put", program["Open"](at=program["BERLIN"]))
+
+
+def test_a_stored_set_passes_for_a_set():
+    tags = load("class App(Machine):\n tags: set[str] = {'de'}")["App"]().tags
+
+    assert isinstance(tags, set)
+    assert b'{"tags":["de"]}' == TypeAdapter(dict).dump_json({"tags": tags})

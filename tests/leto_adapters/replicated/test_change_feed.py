@@ -72,7 +72,7 @@ async def test_all_nodes_have_the_same_changes_and_indexes(options, is_shared):
         with pytest.raises(ValueError, match="0"):
             await a.sell(0)
         await a.sell.once("order", 2, note=b"x")
-        await a.sell.once("order", 2)
+        await a.sell.once("order", 2, note=b"x")
         await a.visits.add()
 
         assert (252, 1) == await b.read(

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass, field
+from decimal import Decimal
 from types import SimpleNamespace
 from typing import Any
 
@@ -25,6 +26,7 @@ from tests.support.real_nodes import free_ports
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.plain]
 
+UNSET = sentinel("UNSET")
 type Tags = set[int]
 
 
@@ -53,6 +55,8 @@ class Bank(Machine):
         note: Note | None = None,
         tags: Tags | None = None,
         anything: Any = None,
+        fees: tuple[float, Decimal] = (1.0, Decimal(10)),
+        limit: int | UNSET = UNSET,
     ) -> int:
         self.paid += cents
         return self.paid
@@ -74,6 +78,8 @@ def small_table(monkeypatch):
 AB, BA = {"a": 1, "b": 2}, {"b": 2, "a": 1}
 SAME_CALLS = [
     ({}, {"rate": 1.0}),
+    ({}, {"limit": UNSET}),
+    ({}, {"fees": (1, Decimal("10.00"))}),
     ({"rate": 2}, {"rate": 2.0}),
     ({"rate": 2.0, "route": ()}, {"route": (), "rate": 2.0}),
     ({"parcel": Parcel(AB)}, {"parcel": Parcel(BA)}),
@@ -85,6 +91,7 @@ SAME_CALLS = [
 ]
 OTHER_CALLS = [
     ({}, {"rate": 2.0}),
+    ({}, {"fees": (1.0, Decimal("10.01"))}),
     ({"route": (("a", 1), ("b", 2))}, {"route": (("b", 2), ("a", 1))}),
     ({"parcel": Parcel(AB)}, {"parcel": Parcel({"a": 2, "b": 1})}),
     ({"parcel": Parcel()}, {}),
@@ -182,7 +189,7 @@ async def test_the_option_shortens_the_time_of_keys(start):
             await bank.pay.outcome("b")
 
 
-@pytest.mark.parametrize("seconds", [0, -1, 7 * 86_400 + 1, float("nan"), "1h", None])
+@pytest.mark.parametrize("seconds", [0, -1, 7 * 86_400 + 1, float("nan"), "1h", None, True])
 async def test_a_wrong_time_for_keys_is_rejected(start, seconds):
     with pytest.raises(InvalidSettings, match="key_ttl_s"):
         start(Bank(), key_ttl_s=seconds)

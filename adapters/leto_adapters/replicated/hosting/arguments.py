@@ -269,7 +269,7 @@ def _check_machine(machine: object) -> None:
 
 def _check_key_ttl(seconds: object, wording: Wording) -> None:
     seconds_max = NAME_TTL_MS // 1000
-    if not isinstance(seconds, int | float) or not 1 <= seconds <= seconds_max:
+    if seconds is True or not isinstance(seconds, int | float) or not 1 <= seconds <= seconds_max:
         raise invalid_argument(
             "key_ttl_s", seconds, f"1 to {seconds_max} seconds (a week)", wording
         )
