@@ -1,4 +1,4 @@
-"""Backup files whose checksum is right, but that Leto has not written."""
+"""The formats of backup files, and files with a right checksum that Leto has not written."""
 
 import json
 from hashlib import sha256
@@ -6,6 +6,7 @@ from hashlib import sha256
 import pytest
 
 from leto_adapters.commands import check, restore
+from leto_adapters.stored_files.backup_file import write_backup
 
 FIELDS = {"cluster_id": "1f", "node": "a", "index": 1, "unix_ms": 1, "keys": 0, "command_level": 1}
 
@@ -36,3 +37,17 @@ def test_an_invalid_header_is_reported_in_one_line(tmp_path, capsys, case):
     (line,) = capsys.readouterr().err.splitlines()
     assert line.endswith(f"{path} is damaged: its header is invalid; use a different backup")
     assert 1 == check.main([str(path)])
+
+
+@pytest.mark.parametrize(
+    "levels, version", [([13], 1), ([12, 12], 2), ([14, 12], 2), ([14], 3), ([14, 14], 3)]
+)
+def test_a_backup_is_compressed_only_if_all_nodes_can_read_that(tmp_path, levels, version):
+    path, snapshot = tmp_path / "backup", b"session" * 10_000
+    descriptions = [FIELDS | {"command_level": level} for level in levels]
+
+    backups = write_backup(path, descriptions, [(shard, snapshot) for shard in range(len(levels))])
+
+    assert path.read_bytes().startswith(b"leto-backup %d " % version)
+    assert (version == 3) == (path.stat().st_size < len(snapshot))
+    assert [snapshot] * len(levels) == [b"".join(each.read_chunks()) for each in backups]
