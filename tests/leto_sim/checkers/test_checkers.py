@@ -104,6 +104,7 @@ class Cluster:
         for other in others:
             self.votes(other, term, node)
         self.plays(node, LEADER)
+        node.status.leader = node.node_id
 
     def commits(self, node, index):
         node.status.commit_index = index
