@@ -168,6 +168,25 @@ def test_given_commands_get_long_lists_and_keep_their_arguments():
     assert (issue,) * 150 == broken.value.finding.commands
 
 
+class Handles(Machine):
+    """The mistake: it stores what only one object understands."""
+
+    handle: int = 0
+
+    @command
+    def use(self) -> None:
+        self.handle = self.handle or id(self)
+        assert self.handle == id(self), "a handle of another leader"
+
+
+def test_a_crash_that_needs_a_new_leader_is_printed_with_its_restore():
+    with pytest.raises(MachineBroken, match="restore_after=1") as broken:
+        check_machine(Handles, [encoded_calls(Handles).use()], examples=1)
+
+    with pytest.raises(MachineBroken, match="a handle of another leader"):
+        run_printed_test(broken.value)
+
+
 SHOP = """
 class App(Machine):
     sold: int = 0
