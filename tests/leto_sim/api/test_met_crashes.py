@@ -9,12 +9,14 @@ from hypothesis import HealthCheck, settings, stateful
 from leto.replicated import Machine, command
 from leto_sim import (
     ClusterStateMachine,
+    CommandWorkload,
     MachineBroken,
     SimulationFailed,
     check_machine,
     encoded_calls,
     replay_commands,
     simulate,
+    walk_machine,
 )
 from leto_sim.api.machine_check.python_comparison import compare_with_python
 from leto_sim.api.machine_check.scripts import Scripts
@@ -102,6 +104,15 @@ def run_steps(machine):
 def test_a_crash_in_an_exploration_fails_although_nothing_repeats_it(run):
     with pytest.raises((MachineBroken, SimulationFailed), match=r"add\(amount=.*bad luck"):
         run(crashing_once(at_call=30))
+
+
+@pytest.mark.parametrize("run", [simulate, walk_machine])
+def test_a_crash_in_a_run_fails_although_its_rerun_passes(run):
+    machine = crashing_once(at_call=3)
+    workload = CommandWorkload(commands=[encoded_calls(machine).add(1)])
+
+    with pytest.raises(SimulationFailed, match="bad luck"):
+        run(machine, workload=workload, **({"events": 500} if run is simulate else {"seeds": [0]}))
 
 
 def test_an_invariant_that_is_violated_only_once_fails():
