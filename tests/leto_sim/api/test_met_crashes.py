@@ -18,8 +18,10 @@ from leto_sim import (
     simulate,
     walk_machine,
 )
+from leto_sim.api.machine_check import reduction
 from leto_sim.api.machine_check.python_comparison import compare_with_python
 from leto_sim.api.machine_check.scripts import Scripts
+from leto_sim.search.shrinking import Budget
 from tests.support.programs import load
 
 pytestmark = pytest.mark.extended
@@ -177,6 +179,41 @@ def test_given_commands_get_long_lists_and_keep_their_arguments():
         check_machine(Tickets, [issue], examples=1)
 
     assert (issue,) * 150 == broken.value.finding.commands
+
+
+class Counter(Machine):
+    """Ids are compared as strings. That shows only if the queue is drained after "T100"."""
+
+    waiting: list[str]
+    last: int = 0
+    served: int = 0
+
+    @command
+    def draw(self) -> str:
+        self.last += 1
+        self.waiting.append(f"T{self.last:02}")
+        return self.waiting[-1]
+
+    @command
+    def serve(self) -> str | None:
+        if not self.waiting:
+            return None
+        self.waiting.remove(ticket := min(self.waiting))
+        assert int(ticket[1:]) > self.served, "out of turn"
+        self.served = int(ticket[1:])
+        return ticket
+
+    @command
+    def leave(self, ticket: str) -> None:
+        self.waiting.remove(ticket)
+
+
+@pytest.mark.thorough
+def test_a_long_queue_is_drained(monkeypatch):
+    monkeypatch.setattr(reduction, "_LONG_LIST_BUDGET", Budget(0))  # shrinking only takes time
+
+    with pytest.raises(MachineBroken, match="out of turn"):
+        check_machine(Counter)
 
 
 class Handles(Machine):
