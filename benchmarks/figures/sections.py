@@ -327,8 +327,8 @@ def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
 
     return [
         *_paragraph(
-            f"These are for Leto {header.release} (`{header.commit}`), compiled, with all nodes and"
-            " clients on one machine. Above 1, Leto is faster."
+            f"A ratio above 1 means that Leto is faster. Leto {header.release} (`{header.commit}`) was"
+            " measured on one machine, with the [optional compiled build](docs/install.md#compile-leto)."
         ),
         "",
         "| Job | Peer | Leto's speed / the peer's |",
