@@ -350,7 +350,7 @@ def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
             _ratios(transactions, LETO, POSTGRES),
         ),
         row(
-            "Calls of an object, by processor time",
+            "Calls of a replicated object per CPU second",
             "PySyncObj",
             _ratios(calls_s, "pysyncobj", "leto"),
         ),
