@@ -327,11 +327,12 @@ def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
 
     return [
         *_paragraph(
-            f"A ratio above 1 means that Leto is faster. Leto {header.release} (`{header.commit}`) was"
-            " measured on one machine, with the [optional compiled build](docs/install.md#compile-leto)."
+            f"The table compares Leto {header.release} (`{header.commit}`) with other systems on one"
+            " machine. It uses Leto's [optional compiled build](docs/install.md#compile-leto)."
+            " Higher is better."
         ),
         "",
-        "| Job | Peer | Leto's speed / the peer's |",
+        "| Job | Compared with | Leto is this many times as fast |",
         "|---|---|---:|",
         row("Writes of 50 clients", "etcd", _ratios(writes, ONE_KEY, ETCD)),
         row("Reads of 50 clients", "etcd", _ratios(reads, ONE_KEY, ETCD)),
