@@ -329,10 +329,10 @@ def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
         *_paragraph(
             f"The table compares Leto {header.release} (`{header.commit}`) with other systems on one"
             " machine. It uses Leto's [optional compiled build](docs/install.md#compile-leto)."
-            " Higher is better."
+            " Above 1, Leto is faster."
         ),
         "",
-        "| Job | Compared with | Leto is this many times as fast |",
+        "| Job | Compared with | Relative speed |",
         "|---|---|---:|",
         row("Writes of 50 clients", "etcd", _ratios(writes, ONE_KEY, ETCD)),
         row("Reads of 50 clients", "etcd", _ratios(reads, ONE_KEY, ETCD)),
