@@ -363,5 +363,5 @@ def _search_summary(result: Result) -> list[str]:
     comparison = _comparison(result)
     found = _share(comparison.found_by(*OWN_TOOLS), comparison.programs_of())
     return _paragraph(
-        f"With its default settings, the simulator finds {found} known bugs in real Python packages."
+        f"The simulator was tried on bugs that users have reported in Python packages, and finds {found}."
     )

@@ -145,7 +145,7 @@ def test_the_tools_are_compared_with_one_budget_on_the_bugs_that_all_can_run(res
     assert "**3 of 4** bugs, including 1 of 2 that are held out" in text
     assert "False alarms: 1. Missed: [loguru_enable]" in text
     assert "commit `0123abcd` and frontrun 0.7" in text
-    assert "finds 3 of 4 known bugs" in sections["search summary"]
+    assert "finds 3 of 4." in sections["search summary"]
 
 
 def test_a_higher_ratio_is_better_in_each_row_of_the_readme(results):
