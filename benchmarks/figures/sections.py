@@ -320,7 +320,7 @@ def _summary(header: Header, results: Mapping[str, Result]) -> list[str]:
 
     def row(job: str, peer: str, ratios: Sequence[float]) -> str:
         ratio = median(ratios)
-        return f"| {job} | {peer} | {ratio:.{2 if ratio < _WHOLE_RATIO_MIN else 0}f} |"
+        return f"| {job} | {peer} | {ratio:.{2 if ratio < _WHOLE_RATIO_MIN else 0}f}× |"
 
     def failover(loss: str) -> list[float]:
         return [median(gaps_s[loss][ETCD]) / median(gaps_s[loss][LETO])]
@@ -363,5 +363,5 @@ def _search_summary(result: Result) -> list[str]:
     comparison = _comparison(result)
     found = _share(comparison.found_by(*OWN_TOOLS), comparison.programs_of())
     return _paragraph(
-        f"The simulator was tried on bugs that users have reported in Python packages, and finds {found}."
+        f"The simulator was tried on known bugs of open-source Python packages, and finds {found}."
     )

@@ -113,7 +113,7 @@ def test_a_ratio_compares_each_round_with_the_same_round_of_the_peer(results):
 
     # 100 / 1000, 300 / 600 and 200 / 800
     assert "| SET, 50 clients | 200 | 0.25 (0.10 to 0.50) |" in sections["throughput"]
-    assert "| one redis-server that syncs every write | 0.25 |" in sections["summary"]
+    assert "| one redis-server that syncs every write | 0.25× |" in sections["summary"]
 
 
 def test_etcd_is_compared_only_with_the_run_that_has_its_key(results):
@@ -155,9 +155,9 @@ def test_a_higher_ratio_is_better_in_each_row_of_the_readme(results):
 
     summary = format_sections(HEADER, results)["summary"]
 
-    assert "| Writes of 50 clients | etcd | 5.00 |" in summary
-    assert "| Failover after `kill -9` of the leader | etcd | 20 |" in summary
-    assert "| PySyncObj | 2.00 |" in summary
+    assert "| Writes of 50 clients | etcd | 5.00× |" in summary
+    assert "| Failover after `kill -9` of the leader | etcd | 20× |" in summary
+    assert "| PySyncObj | 2.00× |" in summary
 
 
 def test_long_work_shows_redis_server_only_where_it_has_the_operation(results):
