@@ -40,5 +40,5 @@ def _own_commands(cls: type) -> list[str]:
         name
         for name in dir(cls)
         if isinstance(command := getattr(cls, name, None), Command)
-        and command.function.__module__.startswith(_LIBRARY_PREFIX)
+        and str(command.function.__module__).startswith(_LIBRARY_PREFIX)
     ]
