@@ -206,6 +206,7 @@ def test_the_service_of_the_manual_pushes_changes(options, tmp_path, monkeypatch
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("NODE", "a")
     monkeypatch.setenv("ADDRESS", options[0]["address"])
+    monkeypatch.setenv("ALL", options[0]["address"])
     program = {}
     exec(re.search(r"```python\n(.*?)```", HOW_TO.read_text(), re.DOTALL)[1], program)
 
