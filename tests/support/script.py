@@ -217,7 +217,13 @@ class ScriptedCluster:
         self.traced = ids_of(options.pop("traced", ""))
         configuration = configuration_of(int(voters), options)
         disks = {name: options.pop(name) for name in [*options] if name.startswith("id")}
-        config = Config(**{name: int(value) for name, value in options.items()})
+        defaults = Config()
+        config = Config(
+            **{
+                name: type(getattr(defaults, name) or 0)(int(text))
+                for name, text in options.items()
+            }
+        )
         mark = SnapshotMark(configuration=configuration)
         for node_id in [m.node_id for m in configuration.members] + blank:
             terms = [int(term) for term in disks.get(f"id{node_id}.log", "").split(",") if term]
