@@ -13,7 +13,7 @@ from typing import Any, Final
 import attrs
 
 from leto.replicated.codec import SCALARS, NotPlain, Type, format_value
-from leto.replicated.model_parts import may_have_time
+from leto.replicated.model_parts import field_values, may_have_time
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.type_hints import walk_type
 
@@ -107,7 +107,7 @@ def _pairs_in(value: Any, copy: Any) -> Iterator[tuple[Any, Any]]:
 def _parts_of(value: Any) -> Any:
     cls = type(value)
     if hasattr(cls, "__pydantic_fields_set__"):
-        return vars(value).values()
+        return field_values(value)
     if isinstance(value, list | tuple | deque):
         return value
     if isinstance(value, Mapping):

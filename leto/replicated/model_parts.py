@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, is_dataclass
 from datetime import datetime, time
-from functools import cache
+from functools import cache, cached_property
 from operator import is_
 from typing import Any, Final
 from zoneinfo import ZoneInfo
@@ -41,6 +41,20 @@ def decode_time(text: str, cls: Any) -> Any:
     return value
 
 
+def field_values(model: Any) -> list[object]:
+    """Return the values of a model's fields, without those that a `cached_property` has added."""
+    cached = _cached_properties(model.__class__)
+    return [part for name, part in vars(model).items() if name not in cached]
+
+
+@cache
+def _cached_properties(model_class: Any) -> frozenset[str]:
+    members = {
+        name: member for cls in reversed(model_class.__mro__) for name, member in vars(cls).items()
+    }
+    return frozenset(name for name in members if isinstance(members[name], cached_property))
+
+
 def encode_zones(model: object) -> list[str]:
     """Return all times of a model with `encode_time` if any has a suffix, and otherwise none."""
     texts: list[str] = []
@@ -49,7 +63,7 @@ def encode_zones(model: object) -> list[str]:
         texts.append(encode_time(value))
         return value
 
-    for value in vars(model).values():
+    for value in field_values(model):
         if type(value) not in _SCALARS:
             _map_times(value, collect)
     return texts if texts and any(text.endswith("]") for text in texts) else []

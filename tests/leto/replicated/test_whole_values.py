@@ -1,5 +1,7 @@
 """A value arrives whole on every host and after a restart, or it is refused."""
 
+from contextlib import suppress
+
 import pytest
 from pydantic import TypeAdapter
 
@@ -167,6 +169,24 @@ def test_a_private_attribute_that_would_be_lost_is_refused(user, store, change):
         EffectsLog(program["App"]()).call("change")
 
 
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="a pydantic model's private attribute whose default differs each time, such as a random"
+    " token, gets a new default even if you have set it; make it a field",
+    raises=AssertionError,
+    strict=True,
+)
+def test_a_private_attribute_with_a_random_default_is_not_reset_once_it_is_set():
+    source = USERS.format(user="User()", change="user._trace = 'set'", store="self.users[1] = user")
+    log = EffectsLog(load(DEFINITIONS + source)["App"]())
+
+    with suppress(NotPlain):
+        log.call("change")
+
+    users = log.leader.machine.users
+    assert 1 not in users or users[1]._trace == "set"
+
+
 def test_a_private_attribute_that_each_copy_has_for_itself_is_accepted():
     source = USERS.format(user="self.users.pop(0)", change="", store="self.queue.append(user)")
     log = EffectsLog(load(DEFINITIONS + source)["App"]())
@@ -202,6 +222,30 @@ def test_an_extra_field_that_would_become_text_is_refused():
 
     with pytest.raises(NotPlain, match="an extra field would arrive"):
         EffectsLog(program["App"]()).call("put", program["Open"](at=program["BERLIN"]))
+
+
+CACHING = """
+from functools import cached_property
+class Caching(Meeting):
+    _password: str = ""
+    @cached_property
+    def abroad(self):
+        return self.at.astimezone(PARIS.tzinfo)
+"""
+
+
+def test_a_model_whose_cached_property_was_read_is_accepted_unless_it_would_lose_a_part():
+    program = load(DEFINITIONS + CACHING + STORE.format(kind="Caching | None", value=None))
+    log, value = EffectsLog(program["App"]()), program["Caching"](at=program["BERLIN"])
+    expected = repr((value, value.abroad))
+
+    log.call("put", value)
+
+    stored = log.leader.machine.values["a"]
+    assert expected == repr((stored, stored.abroad))
+    value._password = "x"
+    with pytest.raises(NotPlain, match="would be lost"):
+        log.call("put", value)
 
 
 def test_a_stored_set_passes_for_a_set():

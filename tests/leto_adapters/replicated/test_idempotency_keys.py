@@ -1,10 +1,15 @@
 """Idempotency keys as a program sees them, with a `Machine` and with `Sqlite`."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from decimal import Decimal
+from enum import Enum
+from functools import cached_property
 from types import SimpleNamespace
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 from pydantic import BaseModel
@@ -28,6 +33,28 @@ pytestmark = [pytest.mark.virtual_time, pytest.mark.plain]
 
 UNSET = sentinel("UNSET")
 type Tags = set[int]
+NOON = datetime(2027, 1, 9, 12, tzinfo=UTC)
+NAMED_NOON, LONDON_NOON = (NOON.astimezone(ZoneInfo(key)) for key in ("UTC", "Europe/London"))
+
+
+class Coin(Enum):
+    CENT = 1
+    EURO = 100
+
+
+COINS = frozendict({Coin.CENT: 1, Coin.EURO: 2})
+
+
+class Visit(BaseModel, frozen=True):
+    at: datetime
+
+    @cached_property
+    def local(self):
+        return self.at.astimezone(ZoneInfo("Europe/Berlin"))
+
+
+USED_VISIT = Visit(at=NOON)
+assert USED_VISIT.local
 
 
 @dataclass(frozen=True)
@@ -57,6 +84,9 @@ class Bank(Machine):
         anything: Any = None,
         fees: tuple[float, Decimal] = (1.0, Decimal(10)),
         limit: int | UNSET = UNSET,
+        coins: frozendict[Coin, int] = COINS,
+        at: datetime | None = None,
+        visits: tuple[Visit, ...] = (),
     ) -> int:
         self.paid += cents
         return self.paid
@@ -79,6 +109,11 @@ AB, BA = {"a": 1, "b": 2}, {"b": 2, "a": 1}
 SAME_CALLS = [
     ({}, {"rate": 1.0}),
     ({}, {"limit": UNSET}),
+    ({}, {"coins": COINS}),
+    ({"at": NOON}, {"at": NAMED_NOON}),
+    ({"anything": NOON}, {"anything": NAMED_NOON}),
+    ({"visits": (Visit(at=NOON),)}, {"visits": (Visit(at=NAMED_NOON),)}),
+    ({"visits": (Visit(at=NOON),)}, {"visits": (USED_VISIT,)}),
     ({}, {"fees": (1, Decimal("10.00"))}),
     ({"rate": 2}, {"rate": 2.0}),
     ({"rate": 2.0, "route": ()}, {"route": (), "rate": 2.0}),
@@ -91,6 +126,9 @@ SAME_CALLS = [
 ]
 OTHER_CALLS = [
     ({}, {"rate": 2.0}),
+    ({}, {"coins": frozendict({Coin.CENT: 2, Coin.EURO: 1})}),
+    ({"at": NOON}, {"at": LONDON_NOON}),  # they differ once the command adds half a year
+    ({"visits": (Visit(at=NOON),)}, {"visits": (Visit(at=LONDON_NOON),)}),
     ({}, {"fees": (1.0, Decimal("10.01"))}),
     ({"route": (("a", 1), ("b", 2))}, {"route": (("b", 2), ("a", 1))}),
     ({"parcel": Parcel(AB)}, {"parcel": Parcel({"a": 2, "b": 1})}),
@@ -107,6 +145,23 @@ async def test_a_repetition_may_spell_its_arguments_differently(start):
             result = await bank.pay.once(str(number), 5, **first)
 
             assert result == await bank.pay.once(str(number), cents=5, **second), second
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="if a call omits a parameter whose default is a frozendict with keys such as enums, a"
+    " repetition that passes the default in another order raises KeyReused; omit it again",
+    raises=AssertionError,
+    strict=True,
+)
+async def test_a_repetition_may_spell_out_a_default_frozendict_in_another_order(start):
+    async with start(Bank()) as bank:
+        results = [await bank.pay.once("key", 5)]
+
+        with suppress(KeyReused):
+            results.append(await bank.pay.once("key", 5, coins=frozendict(reversed(COINS.items()))))
+
+    assert [5, 5] == results
 
 
 async def test_a_key_with_other_arguments_is_reported_also_after_a_restart(start):
