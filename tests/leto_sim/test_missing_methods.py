@@ -1,5 +1,7 @@
 """A workload, fault or model whose method Leto would never call cannot let a test pass."""
 
+from contextlib import suppress
+
 import pytest
 
 from leto_sim import CommandWorkload, CustomFault, Workload
@@ -56,3 +58,18 @@ def test_a_helper_may_have_a_similar_name():
             return request
 
     assert [b"x"] == [*Mine(commands=[b"x"]).commands]
+
+
+@pytest.mark.extended
+@pytest.mark.xfail(
+    reason="a workload's check is ignored under another name if it inherits `check`; use @override",
+    raises=AssertionError,
+)
+@pytest.mark.parametrize("name", ["verify", "check_history"])
+def test_a_check_under_another_name_is_rejected(name):
+    accepted = None
+
+    with suppress(TypeError):
+        accepted = subclass(CommandWorkload, name)
+
+    assert accepted is None

@@ -129,6 +129,22 @@ def test_an_invariant_that_is_violated_only_once_fails():
     assert broken.value.result is None  # no cluster has failed
 
 
+@pytest.mark.xfail(
+    reason="an invariant that fails only once is printed with a test that passes; look for random numbers or the real clock",
+    raises=AssertionError,
+)
+def test_the_report_says_that_a_violated_invariant_has_not_repeated():
+    is_due = map((30).__eq__, count()).__next__
+
+    def is_lucky(_machine):
+        return not is_due()
+
+    with pytest.raises(MachineBroken, match="violated: is_lucky") as broken:
+        check_machine(crashing_once(at_call=0), invariants=[is_lucky], **NO_CLUSTER)
+
+    assert "have passed when they were repeated" in str(broken.value)
+
+
 def test_a_crash_in_the_comparison_with_python_is_a_finding():
     machine = crashing_once(at_call=2)  # the first call is that of the plain object
 

@@ -291,3 +291,39 @@ def test_no_search_runs_beside_a_thread_that_an_older_kernel_cannot_confine(tmp_
     printed = run(with_suite(tmp_path), *SEARCH, "-k", RACE)
 
     assert f"an import has started a thread; pass {UNCONFINED}" in reasons_in(printed)[RACE]
+
+
+@pytest.mark.parametrize("is_confined", [True, False])
+def test_the_notice_about_a_socket_of_c_says_what_the_kernel_blocks(tmp_path, is_confined):
+    addition = f"""{HELPERS}
+RUNS = []
+
+def test_late_socket():
+    RUNS.append(None)
+    if len(RUNS) > 5:  # after the runs that decide whether the test is searched
+        ctypes.CDLL(None).connect
+"""
+    flags = ["--leto-races", "--leto-seeds=8", *([] if is_confined else [UNCONFINED])]
+
+    printed = " ".join(run(with_suite(tmp_path, addition), *flags, "-klate_socket").split())
+
+    assert "C code has used a real socket" in printed
+    assert is_confined == ("the kernel has blocked new TCP connections" in printed)
+
+
+@pytest.mark.xfail(
+    reason="a test is not searched if it uses a temporary directory that was chosen at import; choose it in the test",
+    raises=AssertionError,
+)
+def test_a_temporary_directory_may_be_chosen_at_import(tmp_path):
+    addition = f"""{HELPERS}
+TEMPORARY = tempfile.gettempdir()
+
+def test_chosen_at_import():
+    tempfile.TemporaryDirectory(dir=TEMPORARY).cleanup()
+"""
+
+    printed = run(with_suite(tmp_path, addition), *SEARCH, "-kchosen_at_import")
+
+    assert {} == reasons_in(printed)
+    assert "1 searched (0 with a race)" in printed
