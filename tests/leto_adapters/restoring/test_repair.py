@@ -134,7 +134,11 @@ def request_names_of_programs():
     """The words that the modules of `leto.server.program` define, such as CALL and DIGEST."""
     modules = pkgutil.walk_packages(program.__path__, f"{program.__name__}.")
     values = [value for module in modules for value in vars(import_module(module.name)).values()]
-    return {value for value in values if isinstance(value, bytes) and value.isalpha()}
+    return {
+        value
+        for value in values
+        if isinstance(value, bytes) and value.isalpha() and value.isupper()
+    }
 
 
 def test_no_request_of_a_program_is_taken_for_one_of_a_server(run_repair, tmp_path):
