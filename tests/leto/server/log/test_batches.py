@@ -15,6 +15,7 @@ from leto.server.log import errors
 from leto.server.log.batches import FAR_FUTURE_US, WriteBatcher
 from leto.server.log.entries import HEADER
 from leto.server.log.pending import InternalRequester, PendingRead, PendingWrite
+from leto.server.log.refusals import error_for_refusal
 from leto.server.world import BytesReceived
 
 PATIENT = Config(election_timeout_min_us=10_000_000, election_timeout_max_us=20_000_000)
@@ -109,7 +110,7 @@ def test_too_much_uncommitted_is_refused_as_busy(world):
     ],
 )
 def test_a_refusal_says_that_nothing_was_applied(reason, text):
-    assert ErrorReply(text) == errors.from_refusal(reason)
+    assert ErrorReply(text) == error_for_refusal(reason)
 
 
 def test_a_refused_batch_refuses_its_writes_and_leaves_its_reads_to_their_own_leave(connection):
