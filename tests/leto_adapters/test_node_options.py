@@ -102,8 +102,10 @@ def through_flags(address, **options):
 
 
 INTERFACES = {
-    "replicate": partial(replicate, PageMachine(), name="a", directory="d"),
-    "replicate_blocking": partial(replicate_blocking, PageMachine(), name="a", directory="d"),
+    "replicate": partial(replicate, PageMachine(), name="a", directory="d", join="a:1"),
+    "replicate_blocking": partial(
+        replicate_blocking, PageMachine(), name="a", directory="d", join="a:1"
+    ),
     "connect": partial(connect, "d", peers=ADDRESS),
     "start_node": partial(start_node, "d", peers=ADDRESS),
     "django": through_django,
