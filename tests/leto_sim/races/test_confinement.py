@@ -218,7 +218,9 @@ def test_a_test_that_creates_files_elsewhere_is_searched_only_with_the_flag(tmp_
     assert "the kernel has not kept C code from files and servers" in unconfined
 
 
-def test_what_python_and_libraries_write_on_their_own_needs_no_flag(tmp_path):
+def test_what_python_and_libraries_write_on_their_own_needs_no_flag(tmp_path, monkeypatch):
+    # With a long path, multiprocessing writes to /tmp instead, and that test is not searched.
+    monkeypatch.delenv("TMPDIR", raising=False)
     (tmp_path / "imported_late.py").touch()
     addition = f"""{HELPERS}
 import multiprocessing.pool
