@@ -61,7 +61,7 @@ _FINGERPRINT_BYTES: Final = 4
 
 
 class _KeyState(IntEnum):
-    """What follows the header in the row of an idempotency key."""
+    """The kind of content that follows the header in the row of an idempotency key."""
 
     CANCELLED = 0
     RESULT = 1

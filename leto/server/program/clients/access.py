@@ -1,4 +1,4 @@
-"""What a client may use if it has only `client_secret`: the public names, and Leto's own leases."""
+"""The permissions of a client with only `client_secret`: public names, and Leto's leases."""
 
 from typing import Final
 
