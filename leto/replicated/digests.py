@@ -15,7 +15,7 @@ from leto.replicated.collection_types import Chunks, collection_names, wrapped_c
 from leto.replicated.effects.reconstruction import reconstructing_type
 from leto.replicated.encoding import to_bytes
 from leto.replicated.machine import Machine, context_of, walk_fields
-from leto.replicated.pydantic_support import UNSET
+from leto.replicated.pydantic_support import PRIVATE, UNSET
 from leto.replicated.schema.model import FIELDS, Schema
 from leto.steps import Steps
 
@@ -28,6 +28,9 @@ RECONSTRUCTED: Final = " reconstructed"
 _CHUNKS_PER_STEP: Final = 4  # about 2 ms for small records
 # A version that lacks a field cannot know whether it was set to its default explicitly.
 _UNSET_NAMES: Final = re.compile(rb',"%b":\[[^]]*]' % UNSET.encode())
+_PRIVATE_ATTRIBUTES: Final = re.compile(
+    rb',?"%b":\{(?:"(?:[^"\\]|\\.)*"[:,]?)*}' % PRIVATE.encode()
+)
 
 
 def digest_fields(
@@ -65,7 +68,7 @@ def _digest_chunks(
         field = schema.definitions[FIELDS].by_name[path.removesuffix(RECONSTRUCTED)]
         digest = blake2b(digest_size=8)
         for chunk, size in field_chunks:
-            digest.update(_UNSET_NAMES.sub(b"", to_bytes(chunk)))
+            digest.update(_without_own_marks(to_bytes(chunk)))
             work += size
             if work >= _CHUNKS_PER_STEP:
                 work = 0.0
@@ -73,6 +76,13 @@ def _digest_chunks(
         layout = to_bytes([schema.fingerprint(field.shape), collections[field.name], chunk_limits])
         digests[path] = [blake2b(layout, digest_size=4).hexdigest(), digest.hexdigest()]
     return digests
+
+
+def _without_own_marks(chunk: bytes) -> bytes:
+    """Remove the marks of pydantic's models on which hosts need not agree."""
+    if PRIVATE.encode() in chunk:  # much faster than the search for an optional comma
+        chunk = _PRIVATE_ATTRIBUTES.sub(b"", chunk)
+    return _UNSET_NAMES.sub(b"", chunk)
 
 
 def differing_fields(first: Digests, second: Digests) -> list[str]:

@@ -4,7 +4,7 @@
 each model lists the fields that were not set explicitly, if there are any. The key `RENAMED`
 is never stored. With it, a translation lists the fields that a validator may compute from others.
 From `WHOLE_VALUES_LEVEL` on, the key `ZONES` has the named zones of a model's times; see
-`model_parts`.
+`model_parts`. The key `PRIVATE` then has its random `private_attributes`.
 
 Leto does not depend on pydantic, so this module recognizes its classes without importing it.
 """
@@ -24,11 +24,13 @@ from leto.replicated.model_parts import (
     restore_zones,
     sort_sets,
 )
+from leto.replicated.private_attributes import encode_attributes, restore_attributes
 
 UNSET: Final = "__unset__"
 RENAMED: Final = "__renamed__"
 ZONES: Final = "__zones__"
-_MARKS: Final = (UNSET, RENAMED, ZONES)
+PRIVATE: Final = "__private__"
+_MARKS: Final = (UNSET, RENAMED, ZONES, PRIVATE)
 _CONTAINERS: Final = (dict, list)
 
 
@@ -51,6 +53,8 @@ def write_model(level: int, model: Any) -> object:  # noqa: ANN401 - any model
                 fields[UNSET] = [name for name in declared if name not in explicit]
             if stores_zones and (zones := encode_zones(inner_model)):
                 fields[ZONES] = zones
+            if level >= WHOLE_VALUES_LEVEL and (private := encode_attributes(inner_model)):
+                fields[PRIVATE] = private
     if level >= WHOLE_VALUES_LEVEL and may_have_set(model.__class__):
         sort_sets(model, plain)
     return plain
@@ -84,11 +88,13 @@ def validate_model(fields: object, model_class: Type) -> object:
 
 
 def restore_marks(model: object, plain: object) -> None:
-    """Restore what `plain` has under `UNSET` and `ZONES`, also in inner models."""
+    """Restore what `plain` has under `UNSET`, `ZONES` and `PRIVATE`, also in inner models."""
     for inner_model, fields in _models_in(model, plain):
         inner_model.__pydantic_fields_set__.difference_update(fields.get(UNSET, ()))
         if ZONES in fields:
             restore_zones(inner_model, fields[ZONES])
+        if PRIVATE in fields:
+            restore_attributes(inner_model, fields[PRIVATE])
 
 
 def _models_in(value: Any, plain: Any) -> Iterator[tuple[Any, dict[str, Any]]]:  # noqa: ANN401 - any value

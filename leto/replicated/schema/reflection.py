@@ -35,7 +35,7 @@ from leto.replicated.collection_types import (
 from leto.replicated.encoding import from_bytes, to_bytes
 from leto.replicated.fields import Field
 from leto.replicated.machine import Machine, machine_type_variables, walk_fields
-from leto.replicated.pydantic_support import is_pydantic_model
+from leto.replicated.pydantic_support import PRIVATE, is_pydantic_model, without_marks
 from leto.replicated.schema.model import (
     ANY,
     AS_TUPLE,
@@ -103,7 +103,7 @@ def _default_chunk(field: Field) -> tuple[object, ...]:
     chunks = field.stored_type.encode_chunks(field.initial_value(UndoLog()), FrozenView())
     encoded = [to_bytes(chunk) for chunk, _ in islice(chunks, 2)] or [b"[]"]
     is_small = len(encoded) == 1 and len(encoded[0]) <= _DEFAULT_BYTES_MAX
-    return (from_bytes(encoded[0]),) if is_small else ()
+    return (without_marks(from_bytes(encoded[0]), (PRIVATE,)),) if is_small else ()
 
 
 class _Describer:

@@ -1,20 +1,21 @@
 """A value arrives whole on every host and after a restart, or it is refused."""
 
-from contextlib import suppress
-
 import pytest
 from pydantic import TypeAdapter
 
 from leto.control_commands import level_command
 from leto.levels import UNWRAPPED_TYPES_LEVEL, WHOLE_VALUES_LEVEL
 from leto.replicated import NotPlain
+from leto.replicated.digests import digest_fields
+from leto.replicated.schema.reflection import describe_machine
+from leto.steps import run_steps
 from tests.support.programs import EffectsLog, load, restored
 
 DEFINITIONS = """
 import threading
 from collections import Counter, defaultdict
 from zoneinfo import ZoneInfo
-from pydantic import PrivateAttr, RootModel, field_validator
+from pydantic import PlainSerializer, PrivateAttr, RootModel, field_validator
 UNSET, HIDDEN = sentinel("UNSET"), sentinel("HIDDEN")
 BERLIN = datetime(2027, 3, 25, 9, tzinfo=ZoneInfo("Europe/Berlin"))
 PARIS = BERLIN.replace(tzinfo=ZoneInfo("Europe/Paris"))
@@ -56,11 +57,15 @@ class Week(BaseModel, frozen=True):
     times: list[datetime] = []
     slots: dict[datetime, Slot] = {}
     root: RootModel[datetime] | None = None
+class Visits:
+    def __init__(self):
+        self.count = 0
 class User(BaseModel, frozen=True):
     name: str = ""
     _password: str = ""
     _roles: list[str] = PrivateAttr(default_factory=list)
     _trace: str = PrivateAttr(default_factory=lambda: uuid4().hex)
+    _visits: Visits = PrivateAttr(default_factory=Visits)
     _lock: object = PrivateAttr(default_factory=threading.Lock)
 """
 STORE = """
@@ -71,6 +76,9 @@ class App(Machine):
     def put(self, value: {kind}) -> {kind}:
         self.values["a"] = value
         return value
+    @command
+    def move(self) -> None:
+        self.single = self.values["a"]
 """
 
 
@@ -169,22 +177,85 @@ def test_a_private_attribute_that_would_be_lost_is_refused(user, store, change):
         EffectsLog(program["App"]()).call("change")
 
 
-@pytest.mark.extended
-@pytest.mark.xfail(
-    reason="a pydantic model's private attribute whose default differs each time, such as a random"
-    " token, gets a new default even if you have set it; make it a field",
-    raises=AssertionError,
-    strict=True,
-)
-def test_a_private_attribute_with_a_random_default_is_not_reset_once_it_is_set():
-    source = USERS.format(user="User()", change="user._trace = 'set'", store="self.users[1] = user")
-    log = EffectsLog(load(DEFINITIONS + source)["App"]())
+@pytest.mark.parametrize("change", ["user._trace = 5", "user._visits.count += 1"])
+def test_a_private_attribute_that_no_copy_could_restore_is_refused(change):
+    source = USERS.format(user="User()", change=change, store="self.users[1] = user")
 
-    with suppress(NotPlain):
-        log.call("change")
+    with pytest.raises(NotPlain, match=r"private attribute User\._(trace|visits) would be lost"):
+        EffectsLog(load(DEFINITIONS + source)["App"]()).call("change")
 
-    users = log.leader.machine.users
-    assert 1 not in users or users[1]._trace == "set"
+
+@pytest.mark.parametrize("user, store", PLACES)
+def test_a_private_attribute_with_a_random_default_keeps_the_value_that_is_set(user, store):
+    source = USERS.format(user=user, change="user._trace = 'a \"}'", store=store)
+    app = load(DEFINITIONS + source)["App"]
+    hosts = [app(), app()]
+    log = EffectsLog(*hosts)
+
+    log.call("change")
+
+    hosts.append(restored(load(DEFINITIONS + source)["App"](), log.leader.snapshot(1_000)).machine)
+    for host in hosts:
+        assert 'a "}' in [each._trace for each in (*host.users.values(), *host.queue, host.owner)]
+
+
+TOKENS = """
+import secrets
+class Session(BaseModel, frozen=True):
+    user: str = ""
+    _id: UUID = PrivateAttr(default_factory=uuid4)
+    _salt: bytes = PrivateAttr(default_factory=secrets.token_bytes)
+    _codes: list[str]
+    def model_post_init(self, _):
+        self._codes = [secrets.token_hex(), secrets.token_hex()]
+class Visit(BaseModel, frozen=True):
+    sessions: tuple[Session, ...]
+class Line(BaseModel, frozen=True):
+    session: Annotated[Session, PlainSerializer(lambda session: session.user)]
+    @field_validator("session", mode="before")
+    @classmethod
+    def read(cls, session):
+        return Session(user=session) if type(session) is str else session
+"""
+
+
+def test_a_random_private_attribute_is_the_same_everywhere():
+    source = DEFINITIONS + TOKENS + STORE.format(kind="Visit | None", value=None)
+    program = load(source)
+    expected, hosts = eval("Visit(sessions=[Session()])", program), [program["App"]() for _ in "ab"]
+    log = EffectsLog(*hosts)
+
+    result = log.call("put", expected)
+
+    other = restored(load(source)["App"](), log.leader.snapshot(1_000))
+    hosts += other.machine, restored(load(source)["App"](), other.snapshot(1_000)).machine
+    for copy in result, *(host.values["a"] for host in hosts):
+        assert expected.sessions[0].__pydantic_private__ == copy.sessions[0].__pydantic_private__
+
+
+def test_a_random_private_attribute_that_cannot_be_stored_is_refused():
+    program = load(DEFINITIONS + TOKENS + STORE.format(kind="Line | None", value=None))
+
+    with pytest.raises(NotPlain, match=r"private attribute Session\._id would be lost"):
+        EffectsLog(program["App"]()).call("put", eval("Line(session=Session())", program))
+
+
+def test_hosts_agree_although_each_has_drawn_the_attributes_of_older_data():
+    program = load(DEFINITIONS + TOKENS + STORE.format(kind="Session | None", value=None))
+    log = EffectsLog(program["App"](), program["App"](), level=UNWRAPPED_TYPES_LEVEL)
+    log.call("put", program["Session"]())
+    log.apply(level_command(WHOLE_VALUES_LEVEL))
+    log.call("move")
+
+    first, second = (node.machine for node in log.nodes)
+
+    assert first.values["a"]._id != second.values["a"]._id
+    assert first.single._id == second.single._id
+    assert digests_of(first) == digests_of(second)
+
+
+def digests_of(machine):
+    return run_steps(digest_fields(machine, describe_machine(machine, {})))
 
 
 def test_a_private_attribute_that_each_copy_has_for_itself_is_accepted():
