@@ -12,7 +12,7 @@ Invariants:
 
 from leto.raft.actions import Answer, Apply, Committed
 from leto.raft.errors import EventOutOfOrder
-from leto.raft.leases import holds_share
+from leto.raft.leases import limit_to_holders
 from leto.raft.roles import Leader
 from leto.raft.state import State
 from leto.raft.traces.log import EntriesApplied
@@ -32,10 +32,8 @@ def advance_commit_index(state: State, leader: Leader) -> None:
     # The leader counts as a replica only once its own write is durable (§10.2.1).
     match_index[state.node_id] = state.write_queue.durable_index
     index = state.configurations.effective.quorum_value(match_index.__getitem__)
-    if leader.has_shared_lease:
-        holders = [each for each in leader.progress.values() if holds_share(state, each)]
-        index = min([index, *(each.match_index for each in holders)])
-        leader.has_shared_lease = bool(holders)
+    if leader.shares_until is not None:
+        index = limit_to_holders(state, leader, index)
     # §3.6.2: count replicas only for entries of the current term. Earlier entries are committed
     # indirectly; figure 3.7 shows why counting them would be unsafe.
     if index > state.commit_index and state.log.term_at(index) == state.hard_state.current_term:

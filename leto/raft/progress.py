@@ -76,7 +76,7 @@ class Progress:
     acked_round: int = 0
     reader_incarnation: int | None = None  # the follower's process that last sent a `ReadIndex`
     reader_round: int = 0  # the leader's heartbeat round at the first request of that process
-    leased_until: Micros | None = None  # until then, nothing is committed without this follower
+    share_until: Micros | None = None  # until then, nothing is committed without this follower
     mode: Mode = Mode.PROBE
     # The last index and the size in bytes of the entries in the probe that is in flight, if any.
     probe: tuple[Index, int] | None = None

@@ -45,7 +45,7 @@ marks = st.builds(
 def any_message(**fields):
     """Any of Raft's messages, each field drawn as its name says."""
     flags = dict.fromkeys(
-        ("vote_granted", "is_transfer", "needs_space", "frees_space", "is_lagging", "wants_lease"),
+        ("vote_granted", "is_transfer", "needs_space", "frees_space", "is_lagging", "wants_share"),
         st.booleans(),
     )
     return st.one_of(

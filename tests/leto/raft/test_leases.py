@@ -3,16 +3,17 @@
 import attrs
 import pytest
 
-from leto.raft.actions import Readable, RoleName
-from leto.raft.configuration import AddMember, ChangeLease
-from leto.raft.events import ReadPolicy, ReadRequested, TransferRequested
-from leto.raft.leases import LEASE_MAX_US
+from leto.raft.actions import Committed, Readable, RoleName
+from leto.raft.configuration import AddMember, ChangeLease, RemoveMember
+from leto.raft.events import DiskSpaceChanged, ReadPolicy, ReadRequested, TransferRequested
+from leto.raft.leases import LEASE_MAX_US, SHARE_MAX_US
 from leto.raft.messages import (
     AppendEntries,
     AppendEntriesResponse,
     PreVote,
     PreVoteResponse,
     RequestVote,
+    TimeoutNow,
 )
 from leto.raft.messages import RequestVoteResponse as Vote
 from leto.raft.types import BEFORE_LOG, NodeId
@@ -208,3 +209,190 @@ def test_a_promise_counts_once_the_member_has_been_told_of_leases(make):
     leader.receive(2, attrs.evolve(heard, round=latest.round, match_index=told))
 
     assert leader.answers[asked].policy is ReadPolicy.INDEX  # a quorum had to be asked
+
+
+# --- shares of the lease -------------------------------------------------------------
+
+
+def ask_for_share(cluster, number):
+    read(cluster[number])
+    cluster.settle()
+    return cluster[number]
+
+
+def reads_alone(host):
+    return read(host) in host.answers
+
+
+def is_write_committed_without(cluster, number):
+    cluster.cut_off = {number}
+    request = cluster[1].propose(b"x")
+    cluster.settle()
+    return isinstance(cluster[1].answers.get(request), Committed)
+
+
+@pytest.mark.parametrize(
+    "voters, learners",
+    [((1, 2, 3), ()), ((1, 2, 3, 4, 5), ()), ((1, 3, 4), (2,)), ((1,), (2,))],
+)
+def test_any_follower_gets_a_share_which_serves_only_lease_reads(make, voters, learners):
+    members = attrs.evolve(make.configuration(*voters, learner=learners), lease_us=LEASE_US)
+    cluster = make.cluster(*voters, *learners, configuration=members)
+    cluster.elect(1)
+    cluster.beat(1)
+
+    holder = ask_for_share(cluster, 2)
+
+    assert reads_alone(holder)
+    assert holder.read() not in holder.answers
+
+
+def test_the_request_for_a_share_needs_a_quorum_although_the_leader_has_a_lease(make):
+    members = attrs.evolve(make.configuration(1, 2, 3, 4, 5), lease_us=LEASE_US)
+    cluster = make.cluster(1, 2, 3, 4, 5, configuration=members)
+    cluster.elect(1)
+    cluster.beat(1)
+    cluster.cut_off = {3, 4, 5}
+
+    assert {} == ask_for_share(cluster, 2).answers
+
+
+def test_a_share_counts_from_the_request_and_allows_for_drift(cluster):
+    holder = cluster[2]
+    read(holder)
+    requested_at = holder.now
+    cluster[1].now += 10_000
+    cluster.settle()
+
+    request = read(holder)
+    holder.now = requested_at + SHARE_MAX_US * 9 // 10
+
+    assert holder.now == holder.answers[request].valid_until
+    assert not reads_alone(holder)
+
+
+def test_a_silent_holder_delays_a_write_until_the_end_of_its_share(cluster):
+    leader = cluster[1]
+    ask_for_share(cluster, 2)
+    granted_at = leader.now
+
+    is_committed_at_once = is_write_committed_without(cluster, 2)
+    cluster.beat(1)
+
+    assert not is_committed_at_once
+    assert granted_at + SHARE_MAX_US == leader.now
+    assert leader.status.last_log.index == leader.status.commit_index
+
+
+def test_a_holder_asks_the_leader_while_it_has_an_entry_to_apply(cluster):
+    holder = ask_for_share(cluster, 2)
+
+    cluster[1].propose(b"x")
+    cluster.deliver()
+
+    assert not reads_alone(holder)
+
+
+def test_a_holder_reads_alone_again_once_it_has_applied_a_write(cluster):
+    holder = ask_for_share(cluster, 2)
+
+    cluster[1].propose(b"x")
+    cluster.settle()
+
+    assert reads_alone(holder)
+
+
+def test_a_new_configuration_ends_a_share(cluster):
+    holder = ask_for_share(cluster, 2)
+
+    cluster[1].change(RemoveMember(NodeId(3)))
+    cluster.settle()
+
+    assert holder.status.last_log.index == holder.status.last_applied
+    assert not reads_alone(holder)
+
+
+def test_a_transfer_waits_for_the_end_of_the_shares(cluster):
+    leader = cluster[1]
+    ask_for_share(cluster, 2)
+    granted_at = leader.now
+
+    leader.execute(lambda request_id: TransferRequested(request_id, NodeId(3)))
+    sent_at_once = leader.sent(TimeoutNow)
+    leader.tick()
+
+    assert [] == sent_at_once
+    assert (granted_at + SHARE_MAX_US, 1) == (leader.now, len(leader.sent(TimeoutNow)))
+
+
+def test_a_deposed_leader_grants_no_vote_while_a_share_lasts(cluster):
+    leader = cluster[1]
+    ask_for_share(cluster, 2)
+    leader.receive(3, AppendEntriesResponse(term=2, round=0, match_index=0))
+    request = RequestVote(term=2, last=leader.status.last_log)
+
+    for delay_us in (SHARE_MAX_US - 1, 1):
+        leader.receive(3, request, after=delay_us)
+        leader.work_all()
+
+    assert [False, True] == [vote.vote_granted for vote in leader.sent(Vote)]
+
+
+def test_a_leader_that_would_forget_the_lease_in_a_restart_grants_no_share(make):
+    cluster = make.cluster()
+    leader = cluster.elect(1)
+    leader.disk_is_stuck = True
+    leader.change(ChangeLease(LEASE_US))
+    cluster.settle()
+    cluster.beat(1)
+
+    assert not reads_alone(ask_for_share(cluster, 2))
+    leader.disk_is_stuck = False
+    cluster.settle()
+    assert reads_alone(ask_for_share(cluster, 2))
+
+
+def test_without_a_lease_no_write_waits_for_a_reader(make):
+    cluster = make.cluster()
+    cluster.elect(1)
+    cluster.beat(1)
+
+    ask_for_share(cluster, 2)
+
+    assert is_write_committed_without(cluster, 2)
+
+
+def test_no_write_waits_for_a_follower_whose_reads_use_no_lease(cluster):
+    cluster[2].read()
+    cluster.settle()
+
+    assert is_write_committed_without(cluster, 2)
+
+
+def test_no_write_waits_for_a_reader_whose_disk_is_full(cluster):
+    cluster[2].handle(DiskSpaceChanged(has_room=False))
+    cluster.beat(1)
+
+    ask_for_share(cluster, 2)
+
+    assert is_write_committed_without(cluster, 2)
+
+
+def test_no_write_waits_for_a_reader_that_is_behind(cluster):
+    cluster[2].disk_is_stuck = True
+    cluster[1].propose(b"x")
+    cluster.settle()
+
+    ask_for_share(cluster, 2)
+
+    assert is_write_committed_without(cluster, 2)
+
+
+def test_no_write_waits_for_a_reader_that_is_too_distant_to_use_a_share(cluster):
+    cluster[2].read()
+    cluster[1].now += SHARE_MAX_US  # the request is that long on its way
+    cluster.settle()
+
+    ask_for_share(cluster, 2)
+
+    assert is_write_committed_without(cluster, 2)

@@ -256,6 +256,7 @@ some_message = st.one_of(
         entries=logs,
         leader_commit=indexes,
         lease_us=st.just(0),
+        share_us=st.just(0),
         match_index=indexes,
         conflict=st.none() | st.builds(messages.Conflict, ids, ids),
         transfer=rounds,
