@@ -327,3 +327,46 @@ def test_a_read_of_what_a_follower_holds_shows_the_write_that_was_just_answered(
         assert [OK] == writer.received()
         reader.send("GET a")
         assert [b"%d" % number] == reader.received()
+
+
+def _follower_with_share(world, *commands):
+    """Return the machines and a client of the last one, which has just been granted a share."""
+    machines = world.cluster(reads=ReadMode.LEASE)
+    writer, reader = world.client(machines[0]), world.client(machines[2])
+    assert OK == writer.execute("RAFT LEASE 500")
+    world.run(200)
+    for _ in range(2):  # the first read of a process takes a round of heartbeats
+        assert None is reader.execute("GET a")
+    for command in commands:
+        assert OK == writer.execute(command)
+    world.run(60)
+    assert b"1" == reader.execute("GET a")
+    return machines, reader
+
+
+def test_a_follower_with_a_share_answers_alone_until_that_ends(world):
+    machines, reader = _follower_with_share(world, "SET a 1")
+    machines[0].is_frozen = machines[1].is_frozen = True
+
+    reader.send("GET a")
+    in_time = reader.received()
+    _pass(world, 50_000)
+    reader.send("GET a")
+
+    assert [b"1"] == in_time
+    assert [] == reader.received()
+
+
+def test_a_share_does_not_cover_a_key_that_may_have_expired_by_the_leaders_clock(world):
+    machines, reader = _follower_with_share(world, "SET a 1", "SET brief 2 PX 90")
+    reader.send("GET brief")
+    with_leader = reader.received()
+    machines[0].is_frozen = True
+
+    reader.send("GET a")
+    other_key = reader.received()
+    reader.send("GET brief")
+
+    assert [b"2"] == with_leader
+    assert [b"1"] == other_key
+    assert [] == reader.received()
