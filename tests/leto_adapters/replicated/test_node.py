@@ -336,6 +336,19 @@ async def test_leadership_is_handed_over_on_request(place):
         assert (False, [b"one", b"two"]) == (a.is_leader, await a.query(lines))
 
 
+async def test_a_lease_read_may_take_longer_than_the_lease(place, monkeypatch):
+    def read_slowly(machine):
+        monkeypatch.setattr(nodes, "monotonic_us", lambda: 1 << 62)
+        return lines(machine)
+
+    async with place.open("a") as node:
+        await insist(lambda: node.change_lease(5))
+        await insist(lambda: node.propose(b"one"))
+        await asyncio.sleep(0.15)  # a heartbeat: the first round with that lease
+
+        assert [b"one"] == await node.query(read_slowly, policy=ReadPolicy.LEASE, patience_s=0.1)
+
+
 async def test_a_query_says_on_what_it_is_to_rest(place, monkeypatch):
     async with place.open("a") as node:
         await insist(lambda: node.change_lease(5))
