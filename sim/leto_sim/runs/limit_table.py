@@ -35,6 +35,7 @@ CONSTANTS: Final[Mapping[str, str]] = {
     "POPPED_MAX": "leto.kv.types.lists:_POPPED_MAX",
     "SCANNED_PER_STEP": "leto.kv.types.lists:_SCANNED_PER_STEP",
     "BLOCK_RECORDS": "leto.kv.types.streams.records:_BLOCK_RECORDS",
+    "SHARE_MAX_US": "leto.raft.leases:SHARE_MAX_US",
     "LAG_THRESHOLD_ENTRIES": "leto.raft.replication:_LAG_THRESHOLD_ENTRIES",
     "FIRST_CHUNK_BYTES": "leto.raft.snapshot_sending:FIRST_CHUNK_BYTES",
     "HEARTBEATS_BEFORE_RESENDING": "leto.raft.snapshot_sending:HEARTBEATS_BEFORE_RESENDING",

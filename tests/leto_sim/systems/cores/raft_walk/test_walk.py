@@ -1,10 +1,12 @@
 """The rules of the Raft walk accept what an operator may do."""
 
 import attrs
+import pytest
 
 from leto.raft import Config
 from leto.raft.configuration import AddMember, ChangeRole, MemberRole
 from leto.raft.events import ChangeRequested
+from leto_sim.checkers.leases import LeaseChecker
 from leto_sim.levels import level_named, run_seed
 from leto_sim.runs.system_under_test import REGISTERS
 from leto_sim.systems.cores.cluster import make_member
@@ -45,3 +47,32 @@ def test_a_node_that_learns_of_a_crash_late_need_not_win_the_election():
         run_seed(level_named("raft-walk"), 33428519, nodes=None, events_max=10_000).violation
         is None
     )
+
+
+@pytest.mark.extended
+def test_followers_read_with_shares_also_after_restarts_and_changes_of_members(monkeypatch):
+    situations, check = set(), LeaseChecker.on_lease_read
+
+    def record_and_check(checker, node, read):
+        status = node.status
+        if status.leader != node.node_id:
+            appended = checker._configurations.appended_configurations.values()
+            holds = {
+                "learner": not status.configuration.is_voter(node.node_id),
+                "more than three voters": len(status.configuration.voters) > 3,
+                "restarted": node.node._state.incarnation > 1,
+                "changed configuration": status.configuration in appended,
+            }
+            situations.update(name for name in holds if holds[name])
+        check(checker, node, read)
+
+    monkeypatch.setattr(LeaseChecker, "on_lease_read", record_and_check)
+    level = level_named("raft-walk")
+
+    for seed in range(3_000):  # the rarest situation occurs in about one seed of 200
+        if len(situations) == 4:
+            break
+        if level.draw(seed).option("lease_readers"):
+            assert run_seed(level, seed, nodes=None, events_max=10_000).violation is None
+
+    assert 4 == len(situations), situations
