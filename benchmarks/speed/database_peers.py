@@ -3,7 +3,8 @@
 All systems run at the same time, and take turns. The file is in WAL mode and syncs every commit.
 PostgreSQL has two standbys, one of which confirms each commit. Writers are processes, spread over
 the three hosts; a single writer runs on each host in turn. A read is cold: another connection has
-just written. The row about GET is for the server, whose reads are the database's read barriers.
+just written. The queries at a follower repeat one lookup on a host that does not lead, without and
+with a lease. The row about GET is for the server, whose reads are the database's read barriers.
 
 `make bench-database` installs the other systems, and runs this.
 """
@@ -26,7 +27,7 @@ import attrs
 
 from benchmarks.speed import database_peers_worker as worker
 from benchmarks.support import postgres, report
-from benchmarks.support.client import HOST
+from benchmarks.support.client import HOST, Client
 from benchmarks.support.cluster import Cluster, scratch_directory, three_nodes
 from benchmarks.support.processes import Failure, Program, free_ports, wait_until
 from benchmarks.support.relay import delayed_ports
@@ -47,12 +48,18 @@ def worker_command(python: str, function: str, *arguments: object) -> list[str]:
     return [python, "-P", worker.__file__, function, json.dumps(arguments)]
 
 
+def _is_leader(port: int) -> bool:
+    with Client(port) as client:
+        return client.call("INFO", "replication")["role"] == "master"
+
+
 @attrs.define
 class System:
     """A running database, with the target of each host and the commits that it has acknowledged."""
 
     targets: Sequence[str]
     python: str = sys.executable
+    ports: Sequence[int] = ()  # those of Leto's nodes, in the order of the targets
     commit_count: int = 0
 
     def call(self, function: str, *arguments: object):
@@ -71,6 +78,19 @@ class System:
     def read(self, sql: str, *, has_busy_thread: bool) -> float:
         """Return the queries per second."""
         return self._rate("reads", self.targets[0], sql, has_busy_thread)
+
+    def query_at_follower(self, seconds: float, *, lease_ms: int = 0) -> float:
+        """Return the queries per second on a host that does not lead. Only Leto has a lease."""
+        if not self.ports:
+            return self.call("queries", self.targets[-1], seconds)
+        self.call("total", self.targets[0])  # waits for an election
+        leader = next(filter(_is_leader, self.ports))
+        follower = self.targets[self.ports.index(leader) - 1]
+        with Client(leader) as client:
+            client.call("RAFT", "LEASE", lease_ms)
+            rate = self.call("queries", follower, seconds)
+            client.call("RAFT", "LEASE", 0)
+        return rate
 
     def write_alone(self, workload: str, seconds: float) -> float:
         """Return the commits per second of one writer, as the mean of the hosts."""
@@ -119,7 +139,7 @@ def replicated(python: str, initial: Path, round_trip_ms: float) -> Iterator[Sys
             stack.callback(program.stop)
         for directory in directories:
             wait_until(f"a node in {directory}", (directory / SOCKET_NAME).exists, timeout_s=120)
-        yield System([str(directory) for directory in directories], python)
+        yield System([str(directory) for directory in directories], python, ports)
 
 
 @contextmanager
@@ -143,10 +163,13 @@ def databases(
 
 
 def cases(seconds: float, round_trip_ms: float) -> dict[str, Callable[[System], float]]:
-    """Return the measurements by their names. Reads do not depend on the network."""
+    """Return the measurements by their names. Cold reads do not depend on the network."""
     alone = partial(System.write_alone, seconds=seconds)
     together = partial(System.write_together, seconds=seconds)
-    writes = {
+    query = partial(System.query_at_follower, seconds=seconds)
+    on_network = {
+        "query at a follower": query,
+        "query at a follower, lease": partial(query, lease_ms=500),
         "1 writer, statements": partial(alone, workload="inserts"),
         "1 writer, transactions": partial(alone, workload="own rows"),
         "24 writers, statements": partial(together, workload="inserts"),
@@ -154,13 +177,13 @@ def cases(seconds: float, round_trip_ms: float) -> dict[str, Callable[[System], 
         "24 transactions, one row": partial(together, workload="one row"),
     }
     if round_trip_ms:
-        return {f"{name}, {round_trip_ms:g} ms": case for name, case in writes.items()}
+        return {f"{name}, {round_trip_ms:g} ms": case for name, case in on_network.items()}
     return {
         "cold scan": partial(System.read, sql=worker.SCAN, has_busy_thread=False),
         "200 cold rows, busy thread": partial(
             System.read, sql=worker.LOOKUPS, has_busy_thread=True
         ),
-        **writes,
+        **on_network,
     }
 
 

@@ -129,5 +129,16 @@ def reads(target: str, sql: str, has_busy_thread: bool) -> tuple[float, int]:  #
     return 1 / median(durations), _READ_ROUNDS
 
 
+def queries(target: str, seconds: float) -> float:
+    """Return the rate of a lookup outside of a transaction, by its median duration."""
+    durations = []
+    with closing(_open(target)) as db:
+        end_at = time.perf_counter() + seconds
+        while (started_at := time.perf_counter()) < end_at:
+            db.execute("select name from items where id = 1").fetchall()
+            durations.append(time.perf_counter() - started_at)
+    return 1 / median(durations)
+
+
 if __name__ == "__main__":
     json.dump(globals()[sys.argv[1]](*json.loads(sys.argv[2])), sys.stdout)
