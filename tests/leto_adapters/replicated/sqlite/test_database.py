@@ -11,8 +11,17 @@ from pathlib import Path
 import pytest
 
 from leto.server.settings import InvalidSettings
+from leto.sessions import idempotency_keys
 from leto_adapters.commands import backup, restore, status
-from leto_adapters.replicated import Counter, NodeStopped, Refused, replicate, replicate_blocking
+from leto_adapters.replicated import (
+    Counter,
+    KeyReused,
+    NodeStopped,
+    Refused,
+    ResultEvicted,
+    replicate,
+    replicate_blocking,
+)
 from leto_adapters.replicated.sqlite import Sqlite, readers
 from leto_adapters.replicated.sqlite.machine import SqliteMachine
 from leto_adapters.runtime.directory import DirectoryUnusable
@@ -78,6 +87,24 @@ async def test_the_machine_of_the_manual_applies_each_command_once(
 
     assert "b'1' b'2' 2.0 b'3' b'2' 3.0" == " ".join(capsys.readouterr().out.split())
     assert [] == list(tmp_path.glob("?/snapshot-*-wal"))
+
+
+@pytest.mark.plain
+async def test_a_machine_on_disk_remembers_a_key_whose_result_it_has_evicted(options, monkeypatch):
+    monkeypatch.setattr(idempotency_keys, "NAMES_MAX", 2)
+    words = program_of("keep-state-on-disk.md", "words.py")["Words"]
+    async with replicate(words(), **options["a"]) as node:
+        for key in "abcd":
+            await node.propose(b"tea", once=key)
+
+    async with replicate(words(), **options["a"]) as node:
+        assert b"4" == await node.propose(b"tea", once="d")
+        with pytest.raises(ResultEvicted):
+            await node.propose(b"tea", once="a")
+        for key in "ad":
+            with pytest.raises(KeyReused):
+                await node.propose(b"rice", once=key)
+        assert b"5" == await node.propose(b"tea")
 
 
 async def test_the_feed_of_a_machine_on_disk_has_each_command_once(options):
