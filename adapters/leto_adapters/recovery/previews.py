@@ -144,7 +144,7 @@ def _check_resources(state: State, directory: Path) -> None:
     if state.source.medium is Medium.BACKUP:
         return  # it is only read
     # The entries may add as much data as they have bytes.
-    size_bytes = base.size_bytes + sum(entry.size_bytes for entry in state.read_entries())
+    size_bytes = base.measure_bytes() + sum(entry.size_bytes for entry in state.read_entries())
     key_count = int(base.description.get("keys", 0))
     needed_bytes = _MEMORY_PER_STORED_BYTE * size_bytes + _MEMORY_PER_KEY_BYTES * key_count
     if base.is_store() and needed_bytes > available_memory_bytes():

@@ -39,17 +39,17 @@ class Base:
         path: The backup file, or the data directory with the snapshot.
         index: The last entry that the state includes.
         unix_ms: When the state was stored, or 0 if that is unknown.
-        size_bytes: Its size on the disk.
         description: The header of a backup, or the same facts about a snapshot.
         read_chunks: Returns the state machine's snapshot, or raises `Failed` or `OSError`.
+        measure_bytes: Returns the size of that snapshot, uncompressed; it can raise the same.
     """
 
     path: Path
     index: Index
     unix_ms: int
-    size_bytes: int
     description: Description
     read_chunks: Callable[[], Iterator[bytes]]
+    measure_bytes: Callable[[], int]
 
     @property
     def sample(self) -> Sample:
@@ -98,9 +98,9 @@ def backup_base(backup: Backup) -> Base:
         path=backup.path,
         index=int(backup.description["index"]),
         unix_ms=int(backup.description["unix_ms"]),
-        size_bytes=backup.size_bytes,
         description=backup.description,
         read_chunks=backup.read_chunks,
+        measure_bytes=lambda: backup.size_bytes,
     )
 
 
@@ -112,9 +112,9 @@ def archived_base(folder: Path, backup: ArchivedBackup) -> Base:
         path=path,
         index=backup.index,
         unix_ms=backup.unix_ms,
-        size_bytes=backup.size_bytes,
         description=read_first_description(path),
         read_chunks=lambda: verify()[0].read_chunks(),  # noqa: PLW0108 - it delays `verify`
+        measure_bytes=lambda: verify()[0].size_bytes,
     )
 
 
@@ -125,9 +125,9 @@ def empty_base(directory: Path, *, is_store: bool) -> Base:
         path=directory,
         index=0,
         unix_ms=0,
-        size_bytes=0,
         description={"command_level": 1},
         read_chunks=lambda: iter(chunks),
+        measure_bytes=lambda: 0,
     )
 
 
@@ -147,9 +147,9 @@ def snapshot_base(directory: Path, snapshot: SnapshotMark) -> Base:
         path=directory,
         index=entry_id.index,
         unix_ms=0,
-        size_bytes=snapshot.size_bytes,
         description={},
         read_chunks=read_chunks,
+        measure_bytes=lambda: snapshot.size_bytes,
     )
     if not is_intact():
         return base

@@ -106,7 +106,7 @@ def repair(
         for entry in merged.entries:
             level, is_shard = level_after(entry, level), is_shard or _changes_shard_map(entry)
         is_raised = level < OLDEST_SERVED_LEVEL and (
-            base.is_store() if base.size_bytes else _has_redis_commands(chosen_scans)
+            base.is_store() if base.measure_bytes() else _has_redis_commands(chosen_scans)
         )
         level = OLDEST_SERVED_LEVEL if is_raised else level
         NewLog(

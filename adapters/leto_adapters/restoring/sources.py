@@ -308,8 +308,9 @@ def _is_of_program(entries: Sequence[Entry]) -> bool:
 def _describe_size(source: Source) -> str:
     """Return the amount of data in a source's last state."""
     base = next(iter(source.bases), None)
-    size_bytes = source.log_bytes + (base.size_bytes if base else 0)
+    size_bytes = source.log_bytes
     with suppress(Failed, OSError, CannotApply):
+        size_bytes += base.measure_bytes() if base else 0
         if base is not None and base.is_store():
             if size_bytes > _COUNTED_BYTES_MAX:
                 key_count = base.description.get("keys", 0)

@@ -146,7 +146,7 @@ def _stage_program(state: State) -> Staged:
             unix_ms = stamp_ms + state.correction_ms
     _check_level(base, level)
     kind = "a database" if is_database(base) else "a program's data"
-    contents = f"{base.size_bytes} bytes of {kind}"
+    contents = f"{base.measure_bytes()} bytes of {kind}"
     if state.index > base.index:
         contents += (
             f" and {state.index - base.index} entries, which the program replays when it starts"
