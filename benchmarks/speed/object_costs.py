@@ -1,5 +1,7 @@
 """Measure the processor time of a replicated object's calls and reads, from tasks and from threads.
 
+Tasks also call beside waiting feeds and conditions, and take locks and jobs.
+
 Three nodes run in one process, and the callers use the leader. So each time includes the work of
 all nodes. With `replicate`, they share one event loop, and with `replicate_blocking`, each has its
 own thread. The installations take turns, each time in a new process, and the table has the medians.
@@ -24,12 +26,15 @@ _WORKER = Path(__file__).with_name("object_costs_worker.py")
 _RATIOS = (
     ("call, threads: 100", "call, tasks: 100"),
     ("read, tasks: 100", "call, tasks: 100"),
+    ("call, feeds: 1000", "call, tasks: 1"),
+    ("call, conditions: 1000", "call, tasks: 1"),
+    ("job, workers: 50", "call, tasks: 1"),
 )
 
 
 @attrs.frozen
 class Costs:
-    """For each installation and round, the processor time of each case in seconds."""
+    """For each installation and round, each case's processor time in seconds, or its entries."""
 
     rounds: Mapping[str, Sequence[Mapping[str, float]]]
     violations: tuple[str, ...] = ()
@@ -37,10 +42,7 @@ class Costs:
     def lines(self) -> list[str]:
         """Format a column for each installation, and a row for each case and ratio."""
         cases = next(iter(self.rounds.values()))[0]
-        rows = [
-            [case, *(f"{median(self._times(name, case)) * 1e6:.1f} µs" for name in self.rounds)]
-            for case in cases
-        ]
+        rows = [[case, *(self._median(name, case) for name in self.rounds)] for case in cases]
         rows += [
             [f"{case} / {base}", *(self._ratio(name, case, base) for name in self.rounds)]
             for case, base in _RATIOS
@@ -49,6 +51,10 @@ class Costs:
 
     def _times(self, name: str, case: str) -> list[float]:
         return [times[case] for times in self.rounds[name]]
+
+    def _median(self, name: str, case: str) -> str:
+        figure = median(self._times(name, case))
+        return f"{figure:.2f}" if case.startswith("log entries") else f"{figure * 1e6:.1f} µs"
 
     def _ratio(self, name: str, case: str, base: str) -> str:
         return report.with_range([*map(truediv, self._times(name, case), self._times(name, base))])

@@ -1,23 +1,26 @@
-"""One run of `benchmarks.speed.object_costs`. It prints the time of each case as JSON."""
+"""One run of `benchmarks.speed.object_costs`. It prints the figure of each case as JSON."""
 
 import asyncio
 import json
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from leto_adapters.replicated import Machine, command, replicate, replicate_blocking
+from leto_adapters.replicated import Machine, Queue, command, replicate, replicate_blocking
 
 REQUESTS_PER_CALLER = {1: 100, 10: 50, 100: 40}
 ORDERS = 5_000
 SCANS = 10
+WAITERS = (100, 1_000)
+JOBS = 500
+WORKERS = 50
 
-times_s: dict[str, float] = {}
+figures: dict[str, float] = {}
 
 
 @dataclass(frozen=True)
@@ -33,6 +36,7 @@ class Shop(Machine):
     """The replicated class."""
 
     orders: dict[int, Order]
+    mails: Queue[int]
     total: int = 0
 
     @command
@@ -63,7 +67,7 @@ def timed(case: str, count: int) -> Iterator[None]:
     """Record the processor time of the block, divided by `count`."""
     began = time.process_time()
     yield
-    times_s[case] = (time.process_time() - began) / count
+    figures[case] = (time.process_time() - began) / count
 
 
 def node_options(directory: str, addresses: list[str]) -> list[dict[str, Any]]:
@@ -74,6 +78,68 @@ def node_options(directory: str, addresses: list[str]) -> list[dict[str, Any]]:
     ]
 
 
+@asynccontextmanager
+async def beside(coroutines: Iterable[Coroutine]) -> AsyncIterator[None]:
+    """Let tasks wait during the block."""
+    tasks = list(map(asyncio.create_task, coroutines))
+    await asyncio.sleep(0.2)
+    yield
+    if not all([task.cancel() for task in tasks]):  # noqa: C419 - it cancels all
+        sys.exit("a task has stopped waiting")
+    await asyncio.wait(tasks)
+
+
+async def measure_case(case: str, request: Callable[[Any], Any], shops: list, count: int) -> None:
+    """Let one task for each of `shops` make `count` requests."""
+
+    async def repeat(shop: Any) -> None:
+        for _ in range(count):
+            await request(shop)
+
+    with timed(case, len(shops) * count):
+        await asyncio.gather(*map(repeat, shops))
+
+
+async def measure_waiters(leader: Any, shops: list) -> None:
+    """Measure calls beside feeds and conditions, and locks and jobs."""
+
+    async def follow() -> None:
+        async for _ in leader.changes():
+            pass
+
+    async def lock(shop: Any) -> None:
+        async with shop.lock("stock"):
+            pass
+
+    async def job(shop: Any) -> None:
+        async with shop.mails.job():
+            pass
+
+    async def work(shop: Any) -> None:
+        while True:
+            await job(shop)
+
+    async def put_and_wait(shop: Any) -> None:
+        await shop.mails.put(0)
+        await shop.until(lambda shop: not shop.mails.waiting and not shop.mails.taken)
+
+    for count in WAITERS:
+        async with beside(follow() for _ in range(count)):
+            await measure_case(f"call, feeds: {count}", REQUESTS["call"], [leader], 20)
+        async with beside(leader.until(lambda shop, n=n: shop.total < -n) for n in range(count)):
+            await measure_case(f"call, conditions: {count}", REQUESTS["call"], [leader], 20)
+    await measure_case("lock, hosts: 1", lock, [leader], 20)
+    await measure_case("lock, hosts: 3", lock, shops, 10)
+    async with beside(map(work, shops * 30)):
+        await measure_case("put and job, idle workers: 90", put_and_wait, [leader], 20)
+    await asyncio.gather(*map(leader.mails.put, range(20 + JOBS)))
+    await measure_case("job, workers: 1", job, [leader], 20)
+    first_index = leader.node.last_applied
+    await measure_case(f"job, workers: {WORKERS}", job, [leader] * WORKERS, JOBS // WORKERS)
+    entry_count = leader.node.last_applied - first_index
+    figures[f"log entries per job, workers: {WORKERS}"] = entry_count / JOBS
+
+
 async def measure_tasks(nodes: list[dict[str, Any]]) -> None:
     """Measure `replicate`, with a task for each caller."""
 
@@ -81,10 +147,6 @@ async def measure_tasks(nodes: list[dict[str, Any]]) -> None:
         async with replicate(Shop(), **options) as shop:
             started.set_result(shop)
             await done.wait()
-
-    async def repeat(request: Callable[[Any], Any], count: int) -> None:
-        for _ in range(count):
-            await request(leader)
 
     started, done = [asyncio.Future() for _ in nodes], asyncio.Event()
     async with asyncio.TaskGroup() as hosts:
@@ -95,12 +157,16 @@ async def measure_tasks(nodes: list[dict[str, Any]]) -> None:
         leader = next(shop for shop in shops if shop.node.is_leader)
         await leader.fill()
         for name, request in REQUESTS.items():
-            await repeat(request, 20)
+            for _ in range(20):
+                await request(leader)
             for callers, count in REQUESTS_PER_CALLER.items():
-                with timed(f"{name}, tasks: {callers}", callers * count):
-                    await asyncio.gather(*(repeat(request, count) for _ in range(callers)))
+                await measure_case(f"{name}, tasks: {callers}", request, [leader] * callers, count)
+        follower = next(shop for shop in shops if shop is not leader)
+        await measure_case("read at a follower, tasks: 1", REQUESTS["read"], [follower], 100)
         with timed("a record in a command's loop", SCANS * ORDERS):
-            await repeat(lambda shop: shop.scan(), SCANS)
+            for _ in range(SCANS):
+                await leader.scan()
+        await measure_waiters(leader, shops)
         done.set()
 
 
@@ -131,4 +197,4 @@ if __name__ == "__main__":
     root, *all_addresses = sys.argv[1:]
     asyncio.run(measure_tasks(node_options(f"{root}/tasks", all_addresses[:3])))
     measure_threads(node_options(f"{root}/threads", all_addresses[3:]))
-    print(json.dumps(times_s))  # noqa: T201 - the result
+    print(json.dumps(figures))  # noqa: T201 - the result
