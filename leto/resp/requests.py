@@ -4,7 +4,7 @@ The parser turns a byte stream into requests, each a non-empty tuple of argument
 arrays of bulk strings and inline commands. It accepts and rejects the same input as Redis, with the
 same error messages, and also skips empty lines and empty arrays. It does not interpret arguments,
 with two exceptions. A line of HTTP ends the stream, because a web page can make a browser send an
-HTTP request whose body contains commands. So does a TLS handshake, whose random bytes are none.
+HTTP request whose body contains commands. So does a TLS handshake, which is no request at all.
 
 Invariants:
     1. The requests depend only on the bytes, not on how the stream was split into chunks.
@@ -40,11 +40,13 @@ from leto.steps import ELEMENTS_AT_ONCE, Steps
 Request: TypeAlias = tuple[bytes, ...]
 """A command's name and its arguments; never empty."""
 
+UNEXPECTED_TLS: Final = "received a TLS handshake, but this node has no certificate"
+
 _UNAUTHENTICATED_ARGUMENTS_MAX: Final = 10  # this limit and the next are the same as in Redis
 _UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16_384
 _ARRAY: Final = ord("*")
-# The first arguments that Redis also treats as HTTP.
 _TLS_HANDSHAKE: Final = b"\x16\x03\x01"
+# The first arguments that Redis also treats as HTTP.
 _HTTP_KEYWORDS: Final = frozenset({b"POST", b"HOST:"})
 _UNKNOWN: Final = -1
 # With fewer arguments, parsing them one by one is faster than splitting a window.
@@ -184,7 +186,7 @@ class RequestParser(StreamParser):
     def _parse_inline(self, requests: list[Request]) -> bool:
         """Parse and append an inline command. Return False if it is invalid or incomplete."""
         if self._buffer.startswith(_TLS_HANDSHAKE, self._offset):
-            return self._fail("received a TLS handshake, but this node has no certificate")
+            return self._fail(UNEXPECTED_TLS)
         end = self._buffer.find(b"\n", self._offset)
         if self._is_line_too_big(end):
             return self._fail("too big inline request")

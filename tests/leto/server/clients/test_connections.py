@@ -409,6 +409,15 @@ def test_of_many_that_leave_the_protocol_the_operator_is_told_of_one_a_second(wo
     assert 2 == len(machine.messages("protocol error from a client"))
 
 
+def test_a_command_that_offers_tls_first_is_refused_without_a_warning(world):
+    machine = world.founded()
+
+    world.client(machine).send_raw(b"\x16\x03\x01\x00\xf0")
+
+    assert 0 == len(machine.node.status.clients)
+    assert [] == machine.messages("protocol error from a client")
+
+
 def test_a_client_that_sends_nothing_more_gets_every_reply(world):
     machine = world.founded()
     client = world.client(machine)
