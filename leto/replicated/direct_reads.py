@@ -4,8 +4,9 @@ A draft copies an inner collection when a command reads it. A direct read gets t
 instead, and a change to that would be lost. So if a command can reach a direct read, the draft
 copies all elements of each field that escapes. That takes linear time, but such code is rare.
 
-The search follows the names in a function's bytecode, into all modules except those of Python and
-Leto. It cannot follow a name that the program computes.
+The search follows the names in the bytecode of the program's own functions. It cannot follow a name
+that the program computes. Nor does it follow the names in an installed library: a large one has a
+direct read somewhere, so every command that calls any `get` would take linear time.
 """
 
 import dis
@@ -19,7 +20,7 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from leto.replicated.commands import Command
-from leto.replicated.heaps import is_library
+from leto.replicated.heaps import is_installed, is_library
 from leto.replicated.side_effects import ELEMENTS_MAX, walk_code_objects
 
 _METHODS: Final = (
@@ -62,6 +63,7 @@ def _loads_self(step: dis.Instruction, following: dis.Instruction) -> bool:
 def reaches_direct_read(function: object, machine_class: type) -> bool:
     """Return whether a method of a class, or any function that it may call, has a direct read."""
     seen: dict[int, object] = {}  # the values keep their identities valid
+    own_packages = {str(cls.__module__).partition(".")[0] for cls in machine_class.__mro__}
     pending = [function]
     for value in pending:  # grows meanwhile
         if id(value) in _DESCRIPTORS:
@@ -71,10 +73,13 @@ def reaches_direct_read(function: object, machine_class: type) -> bool:
         seen[id(value)] = value
         if type(value) is not FunctionType:
             pending += _parts_of(value)
-        elif not is_library(str(value.__globals__.get("__name__"))):
+            continue
+        pending.append(value.__closure__)  # that of a decorator has the program's function
+        if not is_library(package := str(value.__globals__.get("__name__")).partition(".")[0]):
             if has_direct_read(value.__code__):
                 return True
-            pending += _values_used_by(value, machine_class)
+            if package in own_packages or not is_installed(value.__globals__):
+                pending += _values_used_by(value, machine_class)
     return False
 
 
@@ -90,13 +95,13 @@ def _parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
 
 
 def _values_used_by(function: FunctionType, machine_class: type) -> list[object]:
-    """Return a function's defaults, its closure, and all that its names may stand for.
+    """Return a function's defaults, and all that its names may stand for.
 
     An attribute may be of a module or object that the function names, or of any class beside it.
     """
     codes, variables = walk_code_objects(function.__code__), function.__globals__.copy()
     names = dict.fromkeys(name for code in codes for name in code.co_names)
-    values: list[Any] = [function.__defaults__, function.__kwdefaults__, function.__closure__]
+    values: list[Any] = [function.__defaults__, function.__kwdefaults__]
     values += [variables.get(name, sys.modules.get(name)) for name in names]
     for value in values:  # grows meanwhile
         if type(value) is ModuleType and not is_library(value.__name__):
