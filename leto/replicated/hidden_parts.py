@@ -6,27 +6,34 @@ The comparison of fields also leaves out its extra fields.
 
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
+from copy import deepcopy
 from dataclasses import fields, is_dataclass
 from datetime import datetime, time
+from enum import Enum
 from typing import Any, Final, NamedTuple
+from weakref import WeakSet
 
 import attrs
 
 from leto.replicated.codec import SCALARS, NotPlain, Type, format_value
 from leto.replicated.model_parts import field_values, may_have_time
-from leto.replicated.private_attributes import begin_storing, encode_attribute
+from leto.replicated.private_attributes import begin_storing, decode_attribute, encode_attribute
 from leto.replicated.pydantic_support import is_pydantic_model
 from leto.replicated.type_hints import walk_type
 
 # ruff: noqa: ANN401 - values of any type
 
 _UNSET: Final = object()
+_COPIES_MAX: Final = 20  # even a default that is a coin toss almost surely differs in one of them
+_COPIED_BYTES_MAX: Final = 1 << 20
+_EXAMINED_CLASSES: Final = WeakSet[type]()
 
 
-class _Attribute(NamedTuple):
-    """A private attribute of a model's class."""
+class Attribute(NamedTuple):
+    """A private attribute of a model and of its copy."""
 
-    model_class: type
+    model: object
+    copy: object
     name: str
 
 
@@ -40,61 +47,100 @@ def may_have_hidden_part(annotation: Type) -> bool:
     )
 
 
+def has_private_attributes(annotation: Type) -> bool:
+    """Return whether a type has a pydantic model with private attributes, at any depth."""
+    return any(
+        is_pydantic_model(part) and part.__private_attributes__ for part, _ in walk_type(annotation)
+    )
+
+
 def _allows_extras(model_class: Type) -> bool:
     return bool(model_class.model_config.get("extra") == "allow")
 
 
 def check_whole(
-    value: object, decoded: object, decode_again: Callable[[], object]
-) -> list[_Attribute]:
+    value: object, decoded: object, decode_again: Callable[[], object], size_bytes: int = 0
+) -> list[Attribute]:
     """Raise `NotPlain` if a round trip has dropped a part of a value.
 
     A private attribute may differ if `decode_again` gives it yet another value, because then each
     copy has its own. Return those that are data, such as a random token, as opposed to a lock.
+    `size_bytes` is the size of the encoded value, and limits the number of further copies.
     """
     pairs = list(_pairs_in(value, decoded))
     for part, copy in pairs:
         if loss := _find_loss(part, copy):
             raise _refusal(value, loss)
-    differences = [_differing_attributes(part, copy) for part, copy in pairs]
-    if not any(differences):
-        return []
-    random_attributes = []
-    second_copies = [copy for _, copy in _pairs_in(value, decode_again())]
-    for names, pair, second_copy in zip(differences, pairs, second_copies, strict=True):
-        for name in names:
-            attribute = _Attribute(type(pair[0]), name)
-            own, *defaults = (_private_of(each).get(name, _UNSET) for each in (*pair, second_copy))
-            if not _may_be_default(own, *defaults):
-                raise _refusal_of_attribute(value, attribute)
-            if encode_attribute(own) is not None:
+    differing, random_attributes = _differing_attributes(pairs), []
+    unexplained = _unexamined_scalars(pairs) | differing
+    for _ in range(min(_COPIES_MAX, 1 + _COPIED_BYTES_MAX // max(size_bytes, 1))):
+        if not unexplained:
+            break
+        copies = list(_pairs_in(decoded, decode_again()))
+        for place in _differing_attributes(copies):
+            attribute = unexplained.pop(place, None)
+            if attribute is not None and _needs_storing(value, attribute, copies[place[0]][1]):
                 random_attributes.append(attribute)
+    for place, attribute in unexplained.items():
+        if place in differing:
+            raise _refusal_of_attribute(value, attribute)
     return random_attributes
 
 
-def _may_be_default(own: object, default: object, other_default: object) -> bool:
-    """Return whether a value differs from a default only as much as two defaults do."""
-    if type(own) is not type(default) or _is_equal(default, other_default):
-        return False
-    # An object without `__eq__` equals no other, but its attributes show a change.
+def _unexamined_scalars(pairs: list[tuple[Any, Any]]) -> dict[tuple[int, str], Attribute]:
+    """Return what may agree only by chance, like `randint(1, 5)`, in the first model of a class."""
+    found = {}
+    for position, (model, copy) in enumerate(pairs):
+        if (private := _private_of(model)) and type(model) not in _EXAMINED_CLASSES:
+            _EXAMINED_CLASSES.add(type(model))
+            for name, part in private.items():
+                default = getattr(model.__private_attributes__.get(name), "default", _UNSET)
+                if isinstance(part, int | str | Enum) and part is not default:
+                    found[position, name] = Attribute(model, copy, name)
+    return found
+
+
+def _needs_storing(value: object, attribute: Attribute, other_copy: object) -> bool:
+    """Return whether an attribute that differs in each copy is data, or raise `NotPlain`."""
     own, default, other_default = (
-        getattr(each, "__dict__", None) for each in (own, default, other_default)
+        _private_of(model).get(attribute.name, _UNSET)
+        for model in (attribute.model, attribute.copy, other_copy)
     )
-    return _is_equal(own, default) or not _is_equal(default, other_default)
+    if type(own) is type(default):
+        if (text := encode_attribute(own)) is None:
+            if not _has_changed(own, default, other_default):
+                return False
+        elif _is_equal(own, decode_attribute(text, default)):
+            return True
+    raise _refusal_of_attribute(value, attribute)
 
 
-def store_from_now_on(value: object, attributes: list[_Attribute]) -> None:
+def _has_changed(*own_and_two_defaults: object) -> bool:
+    """Return whether an object without `__eq__` has other attributes than all new ones have."""
+    own, default, other = (getattr(each, "__dict__", None) for each in own_and_two_defaults)
+    return _is_equal(default, other) and not _is_equal(own, default)
+
+
+def store_from_now_on(value: object, attributes: list[Attribute]) -> None:
     """Let the next round trip keep a value's random attributes, or raise `NotPlain`."""
-    if not any([begin_storing(*attribute) for attribute in attributes]):  # noqa: C419 - all begin
-        raise _refusal_of_attribute(value, attributes[0])  # `write_model` does not reach its model
+    are_new = [begin_storing(type(each.model), each.name) for each in attributes]
+    if not any(are_new):  # `write_model` does not reach their models
+        raise _refusal_of_attribute(value, attributes[0])
+
+
+def complete_initial_value(value: object, copy: object, copy_again: Callable[[], object]) -> None:
+    """Give a copy the random attributes that an older codec has dropped, or raise `NotPlain`."""
+    for model, copied_model, name in check_whole(value, copy, copy_again):
+        begin_storing(type(model), name)
+        _private_of(copied_model)[name] = deepcopy(_private_of(model)[name])
 
 
 def _refusal(value: object, loss: str) -> NotPlain:
     return NotPlain(f"{format_value(value)} cannot be replicated: {loss}")
 
 
-def _refusal_of_attribute(value: object, attribute: _Attribute) -> NotPlain:
-    name = f"{attribute.model_class.__name__}.{attribute.name}"
+def _refusal_of_attribute(value: object, attribute: Attribute) -> NotPlain:
+    name = f"{type(attribute.model).__name__}.{attribute.name}"
     return _refusal(value, f"the private attribute {name} would be lost. Make it a field")
 
 
@@ -125,13 +171,41 @@ def _private_of(model: object) -> dict[str, object]:
     return getattr(model, "__pydantic_private__", None) or {}
 
 
-def _differing_attributes(model: object, copy: object) -> list[str]:
-    first, second = _private_of(model), _private_of(copy)
-    return [
-        name
+def _differing_attributes(pairs: list[tuple[Any, Any]]) -> dict[tuple[int, str], Attribute]:
+    """Return the private attributes that differ, by the position of their pair and their name."""
+    privates = [(_private_of(model), _private_of(copy)) for model, copy in pairs]
+    if not any(map(any, privates)):
+        return {}
+    originals = {id(copy): part for part, copy in pairs if hasattr(copy, "__pydantic_fields_set__")}
+    identities = set(map(id, originals.values()))
+
+    def is_same(own: Any, copied: Any) -> bool:
+        if own is copied:
+            return True
+        if id(copied) in originals:
+            # It refers to a part of the value, such as its parent. After `model_copy`, the original
+            # still refers to the earlier parent.
+            is_outdated = id(own) not in identities and type(own) is type(copied)
+            return own is originals[id(copied)] or is_outdated
+        if type(own) is type(copied) and isinstance(own, dict | list | tuple):
+            is_dict = isinstance(own, dict)
+            return len(own) == len(copied) and (
+                all(key in copied and is_same(own[key], copied[key]) for key in own)
+                if is_dict
+                else all(map(is_same, own, copied))
+            )
+        return (
+            repr(own) == repr(copied)
+            if type(own) is type(copied) is float
+            else _is_equal(own, copied)
+        )
+
+    return {
+        (position, name): Attribute(*pairs[position], name)
+        for position, (first, second) in enumerate(privates)
         for name in first | second
-        if not _is_equal(first.get(name, _UNSET), second.get(name, _UNSET))
-    ]
+        if not is_same(first.get(name, _UNSET), second.get(name, _UNSET))
+    }
 
 
 def _is_equal(first: object, second: object) -> bool:

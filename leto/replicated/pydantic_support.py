@@ -29,7 +29,7 @@ from leto.replicated.private_attributes import encode_attributes, restore_attrib
 UNSET: Final = "__unset__"
 RENAMED: Final = "__renamed__"
 ZONES: Final = "__zones__"
-PRIVATE: Final = "__private__"
+PRIVATE: Final = "__pydantic_private__"
 _MARKS: Final = (UNSET, RENAMED, ZONES, PRIVATE)
 _CONTAINERS: Final = (dict, list)
 

@@ -231,9 +231,16 @@ def is_unchanged(copy: Any, original: Any) -> bool:
         if part is not old_part and not is_unchanged(part, old_part):
             return False
     if hasattr(copy, "__pydantic_fields_set__"):
-        has_same_names = copy.__pydantic_fields_set__ == original.__pydantic_fields_set__
-        return has_same_names and is_unchanged(copy.__pydantic_extra__, original.__pydantic_extra__)
+        return _has_same_model_state(copy, original)
     return bool(names)
+
+
+def _has_same_model_state(copy: Any, original: Any) -> bool:
+    private, old = copy.__pydantic_private__ or {}, original.__pydantic_private__ or {}
+    if private.keys() != old.keys() or not all(map(is_, private.values(), map(old.get, private))):
+        return False
+    has_same_names = copy.__pydantic_fields_set__ == original.__pydantic_fields_set__
+    return has_same_names and is_unchanged(copy.__pydantic_extra__, original.__pydantic_extra__)
 
 
 def find_records(values: list[Any], wanted: type) -> Iterator[Any]:

@@ -240,6 +240,129 @@ def test_a_random_private_attribute_that_cannot_be_stored_is_refused():
         EffectsLog(program["App"]()).call("put", eval("Line(session=Session())", program))
 
 
+DRAWN = """
+import itertools, time
+coin, seconds = itertools.cycle([0, 0, 0, 0, 1]), [0]
+class Model(BaseModel, frozen=True):
+    _x: Any = PrivateAttr(default_factory={factory})
+"""
+
+
+@pytest.mark.parametrize(
+    "factory",
+    ["lambda: 'ab'[next(coin)]", "lambda: seconds[0]", "lambda: BERLIN.replace(second=seconds[0])"],
+)
+def test_a_private_attribute_on_which_two_copies_agree_by_chance_is_stored(factory):
+    source = DRAWN.format(factory=factory) + STORE.format(kind="Model | None", value=None)
+    program = load(DEFINITIONS + source)
+    log, model = EffectsLog(program["App"]()), program["Model"]()
+    log.call("put", model)
+    program["seconds"][0] += 1
+    log.call("move")
+
+    hosts = [restored(program["App"](), log.leader.snapshot(1_000)).machine for _ in range(5)]
+
+    assert {repr(model._x)} == {repr(host.single._x) for host in hosts}
+
+
+def test_a_refused_private_attribute_does_not_spoil_older_data():
+    source = DRAWN.format(factory="lambda: [uuid4()]") + STORE.format(
+        kind="Model | None", value=None
+    )
+    program = load(DEFINITIONS + source)
+    log = EffectsLog(program["App"](), level=UNWRAPPED_TYPES_LEVEL)
+    log.call("put", program["Model"]())
+    log.apply(level_command(WHOLE_VALUES_LEVEL))
+
+    with pytest.raises(NotPlain, match=r"Model\._x would be lost"):
+        log.call("put", program["Model"]())
+
+    host = restored(program["App"](), log.leader.snapshot(1_000)).machine
+    assert type(host.values["a"]._x[0]) is program["UUID"]
+
+
+def test_a_snapshot_does_not_fail_when_the_default_of_a_private_attribute_has_changed():
+    source = DRAWN.format(factory="lambda: str(seconds)")
+    program = load(DEFINITIONS + source + STORE.format(kind="Model | None", value=None))
+    log = EffectsLog(program["App"]())
+    log.call("put", program["Model"]())
+    program["seconds"][0] += 1
+
+    assert "a" in restored(program["App"](), log.leader.snapshot(1_000)).machine.values
+
+
+FAMILY = """
+class Child(BaseModel, frozen=True):
+    name: str
+    _id: UUID = PrivateAttr(default_factory=uuid4)
+    _parent: Any = None
+class Parent(BaseModel, frozen=True):
+    children: tuple[Child, ...]
+    age: int = 0
+    _by_name: dict[str, Child]
+    _lock: Any = PrivateAttr(default_factory=threading.Lock)
+    _nan: float
+    def model_post_init(self, _):
+        self._by_name, self._nan = {child.name: child for child in self.children}, float("nan")
+        for child in self.children:
+            child._parent = self
+class App(Machine):
+    parents: dict[int, Parent]
+    queue: list[Parent]
+    @command
+    def add(self) -> None:
+        self.parents[0] = Parent(children=[Child(name="a"), Child(name="b")]).model_copy()
+        self.queue.append(self.parents[0].model_copy(update={"age": 1}))
+    @command
+    def ages(self) -> int:
+        return self.parents[0].age + self.queue[0].age
+"""
+
+
+def test_private_references_to_parts_of_the_value_are_rebuilt():
+    program = load(DEFINITIONS + FAMILY)
+    log = EffectsLog(program["App"]())
+
+    log.call("add")
+
+    parent = restored(program["App"](), log.leader.snapshot(1_000)).machine.parents[0]
+    assert parent._by_name["b"] is parent.children[1]
+    assert parent.children[1]._parent is parent
+    assert parent.children[1]._id == log.leader.machine.parents[0].children[1]._id
+
+
+def test_reading_a_model_that_equals_none_of_its_copies_changes_nothing():
+    log = EffectsLog(load(DEFINITIONS + FAMILY)["App"]())
+    log.call("add")
+    stored = dict.get(log.leader.machine.parents, 0)
+
+    assert 1 == log.call("ages")
+    assert stored is dict.get(log.leader.machine.parents, 0)
+
+
+def test_a_private_change_is_noticed_although_eq_ignores_it():
+    source = USERS.format(user="self.users[0]", change="user._password = 'x'", store="")
+    program = load(DEFINITIONS + source)
+    program["User"].__eq__ = lambda self, other: self.name == other.name
+
+    with pytest.raises(NotPlain, match=r"User\._password would be lost"):
+        EffectsLog(program["App"]()).call("change")
+
+
+@pytest.mark.parametrize(
+    "declaration",
+    ["x: Session = FIRST", "x: Session | None\n    def __init__(self): self.x = FIRST"],
+)
+def test_an_initial_value_keeps_its_random_private_attribute(declaration):
+    program = load(
+        f"{DEFINITIONS}{TOKENS}FIRST = Session()\nclass App(Machine):\n    {declaration}"
+    )
+
+    log = EffectsLog(program["App"](), program["App"]())
+
+    assert {program["FIRST"]._id} == {node.machine.x._id for node in log.nodes}
+
+
 def test_hosts_agree_although_each_has_drawn_the_attributes_of_older_data():
     program = load(DEFINITIONS + TOKENS + STORE.format(kind="Session | None", value=None))
     log = EffectsLog(program["App"](), program["App"](), level=UNWRAPPED_TYPES_LEVEL)
