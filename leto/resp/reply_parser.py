@@ -18,6 +18,7 @@ from leto.resp.doubles import DECIMAL, parse_double
 from leto.resp.integers import parse_integer
 from leto.resp.replies import (
     NULL_ARRAY,
+    OK,
     BigNumber,
     Double,
     ErrorReply,
@@ -131,6 +132,8 @@ class ReplyParser(StreamParser):
     def _parse_scalar(self, type_marker: bytes, text: bytes) -> bool:
         """Parse a value that consists of a single line. Return False if it is invalid."""
         match type_marker:
+            case b"+" if text == b"OK":
+                return self._add_value(OK)
             case b"+":
                 return self._add_value(Simple(text.decode("utf-8", "surrogateescape")))
             case b"-":

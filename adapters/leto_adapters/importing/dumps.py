@@ -1,7 +1,8 @@
 """Conversion of the contents of an RDB file into commands for the target cluster.
 
-Small strings are batched into MSET commands. A collection starts with a RESTORE, which replaces any
-existing key and sets the expiry time; further commands append the rest of a large collection.
+Small strings without an expiry are batched into MSET commands. A collection starts with a RESTORE,
+which replaces any existing key and sets the expiry time; further commands append the rest of a
+large collection.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -58,14 +59,14 @@ class DumpWriter:
         for error reports.
         """
         match item:
-            case StringBatch(database=database, keys_and_values=keys_and_values) if (
-                database < DATABASE_COUNT
-            ):
-                self._buffer_strings(database, keys_and_values)
-                self._report.key_count += len(keys_and_values) // 2
-            case StringBatch(database=database, keys_and_values=keys_and_values):
-                for name in keys_and_values[::2]:
-                    self._report.record_skipped(name, database, DATABASE_TOO_HIGH_REASON)
+            case StringBatch() if item.database >= DATABASE_COUNT:
+                for name in item.key_names():
+                    self._report.record_skipped(name, item.database, DATABASE_TOO_HIGH_REASON)
+            case StringBatch():
+                self._buffer_strings(item.database, item.keys_and_values)
+                for key, value, expires_at_ms in item.expiring:
+                    self._target.write(item.database, key, _set_command(key, value, expires_at_ms))
+                self._report.key_count += len(item.keys_and_values) // 2 + len(item.expiring)
             case Key() if item.database >= DATABASE_COUNT:
                 self._report.record_skipped(item.name, item.database, DATABASE_TOO_HIGH_REASON)
             case Key():
@@ -138,10 +139,15 @@ def commands_for(key: Key, scratch: Scratch) -> Iterator[Request]:
 
 def _string_commands(key: bytes, expires_at_ms: int, value: bytes) -> Iterator[Request]:
     """Yield a SET for the first chunk of a string value, and an APPEND for each further chunk."""
-    expiry_args = ("PXAT", expires_at_ms) if expires_at_ms else ()
-    yield make_request("SET", key, value[:STRING_BYTES], *expiry_args)
+    yield _set_command(key, value[:STRING_BYTES], expires_at_ms)
     for offset in range(STRING_BYTES, len(value), STRING_BYTES):
         yield make_request("APPEND", key, value[offset : offset + STRING_BYTES])
+
+
+def _set_command(key: bytes, value: bytes, expires_at_ms: int) -> Request:
+    if expires_at_ms:
+        return b"SET", key, value, b"PXAT", b"%d" % expires_at_ms
+    return b"SET", key, value
 
 
 def _restore_command(

@@ -64,7 +64,7 @@ def _find_unsupported(
         case Unsupported():
             yield item.name, item.database, item.reason
         case StringBatch() if item.database >= DATABASE_COUNT:
-            for key in item.keys_and_values[::2]:
+            for key in item.key_names():
                 yield key, item.database, DATABASE_TOO_HIGH_REASON
         case Key() if item.database >= DATABASE_COUNT:
             yield item.name, item.database, DATABASE_TOO_HIGH_REASON

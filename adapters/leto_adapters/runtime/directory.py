@@ -16,9 +16,9 @@ from typing import Final
 
 from leto.server.wording import SERVER_WORDING, Wording
 from leto.server.world import FileFound
-from leto.wal.frames import segment_number
-from leto_adapters.forks import keep_from_children
-from leto_adapters.runtime.disk import sync_descriptor
+lazy from leto.wal.frames import segment_number
+lazy from leto_adapters.forks import keep_from_children
+lazy from leto_adapters.runtime.disk import sync_descriptor
 
 LOCK_FILE = "LOCK"
 _PERMANENT_ERRNOS: Final = frozenset(

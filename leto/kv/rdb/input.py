@@ -7,7 +7,7 @@ may be larger than memory. The reader tracks its offset for error messages, and 
 """
 
 from collections.abc import Generator, Iterable, Iterator
-from typing import Final
+from typing import Final, TypeAlias
 
 from leto.kv.rdb.checksum import crc64
 from leto.kv.rdb.packed import decode_listpack
@@ -19,9 +19,13 @@ _LENGTH_32: Final = 0x80
 _LENGTH_64: Final = 0x81
 _COMPRESSED: Final = 0xC3
 _SPECIAL_ENCODING: Final = 0xC0  # a first byte from here on selects a string encoding
+_EXPIRE_TIME_MS: Final = 252  # this opcode and a time precede the record of a key that expires
+_EXPIRY_BYTES: Final = 9
+_SHORT_HEADER_BYTES_MAX: Final = 5  # the marker of a compressed string, and two lengths
 
 _EXPANSION_MAX: Final = 264  # the most bytes to which three LZF bytes can expand
 _LITERALS_MAX: Final = 32
+_EXTENDED_LENGTH: Final = 9  # a back reference of this length has a further byte that adds to it
 _STEP_BYTES: Final = 16 * 1024  # compressed bytes per step: about 2 ms
 
 STRING_BYTES_MAX: Final = 512 * 1024 * 1024
@@ -29,6 +33,9 @@ STRING_BYTES_MAX: Final = 512 * 1024 * 1024
 
 A limit is needed because three compressed bytes can expand to 264.
 """
+
+ExpiringString: TypeAlias = tuple[bytes, bytes, int]
+"""A key, its value, and the Unix time in milliseconds at which it expires."""
 
 
 class MalformedRdb(ValueError):
@@ -129,47 +136,41 @@ class RdbInput:
         self._buffer_offset += 1
         return byte
 
-    def read_string_pairs(self) -> list[bytes]:
-        """Read consecutive string keys from the buffer, and return alternating keys and values.
+    def read_string_keys(self) -> tuple[list[bytes], list[ExpiringString]]:
+        """Read consecutive string keys from the buffer.
 
         This is a fast path: most files consist mainly of such records, and `read_byte` with
-        `read_string` takes three times as long. Each record is a zero type byte, a key and a value.
-        Reading stops before the first record that has another type, is long, has an unusual
-        encoding, or is not completely buffered.
+        `read_string` takes three times as long. Each record is an optional expiry time, a zero type
+        byte, a key and a value. Reading stops before the first record that has another type, is
+        long, has an unusual encoding, or is not completely buffered.
+
+        Returns:
+            Alternating keys and values of those that do not expire, and the others.
         """
-        data, offset, strings = self._buffer, self._buffer_offset, list[bytes]()
-        # Leave enough bytes to read a two-byte length without a bounds check.
-        safe_end = len(data) - 4
-        while offset < safe_end and not data[offset]:
-            size = data[offset + 1]
-            key_start = offset + 2
-            if size >= _LENGTH_6_BIT_LIMIT:
-                if size >= _LENGTH_14_BIT_LIMIT:
-                    break
-                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[key_start]
-                key_start += 1
-            key_end = key_start + size
-            if key_end >= safe_end:
+        data, offset = self._buffer, self._buffer_offset
+        lasting: list[bytes] = []
+        expiring: list[ExpiringString] = []
+        safe_end = len(data) - _EXPIRY_BYTES
+        while offset < safe_end:
+            expires_at_ms = 0
+            if data[offset] == _EXPIRE_TIME_MS:
+                time = data[offset + 1 : offset + _EXPIRY_BYTES]
+                expires_at_ms = int.from_bytes(time, "little", signed=True)
+            # A time that is not positive leaves its opcode in the place of the type.
+            type_offset = offset + _EXPIRY_BYTES if expires_at_ms > 0 else offset
+            if data[type_offset]:
                 break
-            size = data[key_end]
-            value_start = key_end + 1
-            if size >= _LENGTH_6_BIT_LIMIT:
-                if size >= _LENGTH_14_BIT_LIMIT:
-                    value, value_end = _decompress_short_string_at(data, key_end)
-                    if value is None:
-                        break
-                    strings += (data[key_start:key_end], value)
-                    offset = value_end
-                    continue
-                size = (size & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[value_start]
-                value_start += 1
-            value_end = value_start + size
-            if value_end > len(data):
+            key, end = _short_string_at(data, type_offset + 1)
+            value, end = _short_string_at(data, end)
+            if key is None or value is None:
                 break
-            strings += (data[key_start:key_end], data[value_start:value_end])
-            offset = value_end
+            if expires_at_ms:
+                expiring.append((key, value, expires_at_ms))
+            else:
+                lasting += (key, value)
+            offset = end
         self._buffer_offset = offset
-        return strings
+        return lasting, expiring
 
     def read_length(self) -> int:
         """Read an unsigned integer in RDB's variable-size length encoding."""
@@ -257,72 +258,95 @@ class RdbInput:
         return string
 
 
-def _decompress_short_string_at(data: bytes, offset: int) -> tuple[bytes | None, int]:
-    """Decompress the short LZF string at `offset`; return it and the offset of its end.
+def _short_string_at(data: bytes, offset: int) -> tuple[bytes | None, int]:
+    """Return the raw or compressed string at `offset`, and the offset of its end.
 
-    The layout is a marker byte, the compressed size, the uncompressed size and the data. This fast
-    path handles only a one-byte compressed size and an uncompressed size of one or two bytes. The
-    returned string is None for anything else, and for incomplete or corrupt data.
+    The string is None if it is an integer, has 16 KiB or more, is incomplete, or is corrupt.
     """
-    lengths = data[offset + 1 : offset + 5]
-    if data[offset] != _COMPRESSED or len(lengths) < 4:
+    if offset + _SHORT_HEADER_BYTES_MAX > len(data):
         return None, offset
-    compressed_size, uncompressed_size = lengths[:2]
-    start = offset + 3
-    if compressed_size < _LENGTH_6_BIT_LIMIT <= uncompressed_size < _LENGTH_14_BIT_LIMIT:
-        uncompressed_size = (uncompressed_size & _LENGTH_6_BIT_LIMIT - 1) << 8 | lengths[2]
-        start += 1
-    elif compressed_size >= _LENGTH_6_BIT_LIMIT or uncompressed_size >= _LENGTH_6_BIT_LIMIT:
+    stored_size, start, size = data[offset], offset + 1, -1
+    if stored_size == _COMPRESSED:
+        stored_size, start = _short_length_at(data, start)
+        size, start = _short_length_at(data, start)
+        if size < 0:
+            return None, offset
+    elif stored_size >= _LENGTH_6_BIT_LIMIT:
+        stored_size, start = _short_length_at(data, offset)
+    end = start + stored_size
+    if stored_size < 0 or end > len(data):
         return None, offset
-    end = start + compressed_size
-    return (decompress(data[start:end], uncompressed_size) if end <= len(data) else None), end
+    return (data[start:end] if size < 0 else decompress(data[start:end], size)), end
+
+
+def _short_length_at(data: bytes, offset: int) -> tuple[int, int]:
+    """Return the length of one or two bytes at `offset`, or else -1, and the offset of its end."""
+    first_byte = data[offset]
+    if first_byte < _LENGTH_6_BIT_LIMIT:
+        return first_byte, offset + 1
+    if first_byte < _LENGTH_14_BIT_LIMIT:
+        return (first_byte & _LENGTH_6_BIT_LIMIT - 1) << 8 | data[offset + 1], offset + 2
+    return -1, offset
 
 
 def decompress(data: bytes, size: int) -> bytes | None:
-    """Decompress LZF data to `size` bytes, or return None if it is corrupt."""
-    return run_steps(decompress_in_steps(data, size))
+    """Decompress short LZF data to `size` bytes, or return None if it is corrupt."""
+    output = bytearray()
+    is_intact = _decompress_items(data, 0, len(data), output) >= 0
+    return bytes(output) if is_intact and len(output) == size else None
 
 
 def decompress_in_steps(data: bytes, size: int) -> Generator[list[bytes], None, bytes | None]:
     """Decompress LZF data to `size` bytes, or return None if it is corrupt.
 
-    An empty list is yielded as a pause after each `_STEP_BYTES` of input. Each LZF item starts with
-    a control byte. Below 32, it announces `control + 1` literal bytes. Otherwise it starts a back
-    reference, with the length in its top 3 bits and the distance's high bits in the rest.
+    An empty list is yielded as a pause after each `_STEP_BYTES` of input.
     """
     if size > len(data) * _EXPANSION_MAX:
         return None
-    output = bytearray()
-    offset, end = 0, len(data)
-    next_pause = _STEP_BYTES
-    while offset < end:
-        if offset >= next_pause:
-            if len(output) > size:
-                return None
-            next_pause = offset + _STEP_BYTES
+    output, offset = bytearray(), 0
+    while offset < len(data):
+        if offset:
             yield []
+        offset = _decompress_items(data, offset, min(offset + _STEP_BYTES, len(data)), output)
+        if offset < 0 or len(output) > size:
+            return None
+    return bytes(output) if len(output) == size else None
+
+
+def _decompress_items(data: bytes, offset: int, stop: int, output: bytearray) -> int:
+    """Append the LZF items that start before `stop`; return the next offset, or -1 if corrupt.
+
+    Each item starts with a control byte. Below 32, it announces `control + 1` literal bytes.
+    Otherwise it starts a back reference, with the length in its top 3 bits and the distance's high
+    bits in the rest.
+    """
+    end, output_size = len(data), len(output)
+    while offset < stop:
         control = data[offset]
         offset += 1
         if control < _LITERALS_MAX:
-            if offset + control >= end:
-                return None
-            output += data[offset : offset + control + 1]
-            offset += control + 1
+            length = control + 1
+            if offset + length > end:
+                return -1
+            output += data[offset : offset + length]
+            offset += length
+            output_size += length
             continue
         # A back reference: copy earlier output. The source may overlap the bytes being written.
-        length = control >> 5
-        if offset + (length == 7) >= end:  # a length of 7 is followed by an extra length byte
-            return None
-        if length == 7:
+        length = (control >> 5) + 2
+        if length == _EXTENDED_LENGTH and offset < end:
             length += data[offset]
             offset += 1
-        length += 2
-        match_start = len(output) - ((control & 31) << 8 | data[offset]) - 1
+        if offset >= end:
+            return -1
+        distance = ((control & 31) << 8 | data[offset]) + 1
         offset += 1
-        if match_start < 0:
-            return None
-        copied = output[match_start : match_start + length]
-        if len(copied) < length:
-            copied = (copied * (length // len(copied) + 1))[:length]
-        output += copied
-    return bytes(output) if len(output) == size else None
+        start = output_size - distance
+        if start < 0:
+            return -1
+        if length <= distance:
+            output += output[start : start + length]
+        else:
+            output += (output[start:] * (length // distance + 1))[:length]
+        output_size += length
+    return offset

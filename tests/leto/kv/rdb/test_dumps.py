@@ -1,6 +1,6 @@
 from contextlib import suppress
 from functools import reduce
-from itertools import chain
+from itertools import batched, chain
 from operator import xor
 
 import pytest
@@ -74,6 +74,9 @@ def loaded(source):
                 item.keys_and_values[::2], item.keys_and_values[1::2], strict=True
             ):
                 databases[item.database].put(name, value)
+            for name, value, expires_at_ms in item.expiring:
+                databases[item.database].put(name, value)
+                databases[item.database].expire_at(name, expires_at_ms)
             continue
         assert isinstance(item, Key)
         value = item.value
@@ -292,4 +295,48 @@ def test_the_fast_path_reads_keys_with_a_length_of_two_bytes_but_no_integers():
     source = RdbInput([b"." + records + b"\xff" * 9])
     source.read_byte()  # which fills the buffer
 
-    assert [b"k" * 100, b"v"] == source.read_string_pairs()
+    assert ([b"k" * 100, b"v"], []) == source.read_string_keys()
+
+
+def string_keys_in(chunks):
+    """Return each key's value and expiry, and how many keys have come in batches."""
+    found, batched_count = {}, 0
+    for item in read_dump(RdbInput(chunks)):
+        if isinstance(item, Key):
+            found[item.name] = item.value, item.expires_at_ms
+            continue
+        found |= {
+            key: (value, None) for key, value in batched(item.keys_and_values, 2, strict=True)
+        }
+        found |= {key: (value, time_ms) for key, value, time_ms in item.expiring}
+        batched_count += len(item.key_names())
+    return found, batched_count
+
+
+def test_the_fast_path_reads_expiring_and_compressed_strings_wherever_a_chunk_ends():
+    literals = b"".join(b"\x1f" + bytes(range(32)) for _ in range(3))
+    records = {  # by key: its expiry, its stored value and its value
+        b"a": (5, b"\1v", b"v"),
+        b"b": (None, b"\xc3\6\x0a\2abc\xa0\2", b"abcabcabca"),
+        b"c": (1 << 50, b"\xc3\x40\x63\x40\x60" + literals, bytes(range(32)) * 3),
+        b"d": (0, b"\1v", b"v"),
+        b"e": (-7, b"\0", b""),
+        b"f": (9, b"\xc0\7", b"7"),
+    }
+    dump = b"REDIS0009"
+    for key, (time_ms, stored, _) in records.items():
+        expiry = b"" if time_ms is None else b"\xfc" + time_ms.to_bytes(8, "little", signed=True)
+        dump += expiry + b"\0\1" + key + stored
+    dump += b"\xff" + bytes(8)
+
+    expected = {key: (value, time_ms) for key, (time_ms, _, value) in records.items()}
+    assert (expected, 3) == string_keys_in([dump])
+    for cut in range(len(dump)):
+        assert expected == string_keys_in([dump[:cut], dump[cut:]])[0]
+
+
+def test_a_damaged_compressed_string_that_expires_names_its_key():
+    dump = b"REDIS0009\xfc\5" + bytes(7) + b"\0\1k\xc3\6\x0a\2abc\xa0\3\xff" + bytes(8)
+
+    with pytest.raises(MalformedRdb, match=r"a damaged compressed string.*in the key 'k'"):
+        string_keys_in([dump])
