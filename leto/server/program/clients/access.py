@@ -5,6 +5,7 @@ from typing import Final
 from leto.replicated import Machine
 from leto.replicated.commands import Command
 from leto.replicated.machine import walk_machines
+from leto.replicated.schema.model import Schema
 
 _LOCKS_FIELD: Final = "_leases"
 _LIBRARY_PREFIX: Final = "leto_adapters."
@@ -13,6 +14,11 @@ _LIBRARY_PREFIX: Final = "leto_adapters."
 def is_public(path: str) -> bool:
     """Return whether no part of a dotted name begins with an underscore."""
     return not path.startswith("_") and "._" not in path
+
+
+def visible_schema(schema: Schema, *, is_restricted: bool) -> Schema:
+    """Return a schema for a client. A default such as `token_hex()` is also the field's value."""
+    return schema.with_hidden_defaults(is_public) if is_restricted else schema
 
 
 class PublicNames:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from leto.replicated import NotPlain
 from leto.replicated.collection_types import DictType
 from leto.replicated.effects.formats import REPLACE
 from leto.replicated.encoding import from_bytes, to_bytes
@@ -10,7 +11,7 @@ from leto.replicated.machine import walk_fields
 from leto.replicated.schema.model import FIELDS
 from leto.replicated.schema.snapshots import join_chunk
 from leto.replicated.state import encode_lines, freeze
-from leto.server.program.clients.access import is_public
+from leto.server.program.clients.access import is_public, visible_schema
 from leto.server.program.effects.recent import Revision
 from leto.server.program.replicated_machine import ReplicatedMachine
 
@@ -38,10 +39,10 @@ class FieldSource:
         self._own_id = self._schemas.own.id.encode()
         self._selections: dict[tuple[bytes, bytes, frozenset[str], bool], bytes] = {}
 
-    def copy(self, paths: Iterable[str]) -> Iterator[bytes]:
+    def copy(self, paths: Iterable[str], *, is_restricted: bool) -> Iterator[bytes]:
         """Return the lines of a snapshot of these fields, as they are now."""
         fields = [field for field in freeze(self._machine.machine) if field[0] in paths]
-        return encode_lines(fields, self._schemas.own)
+        return encode_lines(fields, visible_schema(self._schemas.own, is_restricted=is_restricted))
 
     def pick(self, keys_by_path: dict[str, list[object]]) -> bytes:
         """Return effects that leave only these keys in their dicts, and the sizes of the dicts."""
@@ -50,8 +51,11 @@ class FieldSource:
             if path in keys_by_path and isinstance(kind := field.stored_type, DictType):
                 stored, entries = vars(owner)[field.name], list[object]()
                 effects[path], sizes[path] = [REPLACE, entries], len(stored)
-                for chunk, _ in kind.encode_entries(stored, keys_by_path[path]):
-                    join_chunk(entries, chunk)
+                try:
+                    for chunk, _ in kind.encode_entries(stored, keys_by_path[path]):
+                        join_chunk(entries, chunk)
+                except Exception as error:  # a key's `__hash__` or `__eq__` may raise anything
+                    raise NotPlain(f"the field {path}: {error}") from error
         return to_bytes([effects, sizes])
 
     def subscribe(self, paths: Iterable[str], *, is_restricted: bool) -> Subscription:
