@@ -1,7 +1,5 @@
 """A workload, fault or model whose method Leto would never call cannot let a test pass."""
 
-from contextlib import suppress
-
 import pytest
 
 from leto_sim import CommandWorkload, CustomFault, Workload
@@ -60,16 +58,41 @@ def test_a_helper_may_have_a_similar_name():
     assert [b"x"] == [*Mine(commands=[b"x"]).commands]
 
 
-@pytest.mark.extended
-@pytest.mark.xfail(
-    reason="a workload's check is ignored under another name if it inherits `check`; use @override",
-    raises=AssertionError,
-)
 @pytest.mark.parametrize("name", ["verify", "check_history"])
 def test_a_check_under_another_name_is_rejected(name):
-    accepted = None
+    with pytest.raises(TypeError, match=f"never call Mine.{name}: name it check,"):
+        subclass(CommandWorkload, name)
 
-    with suppress(TypeError):
-        accepted = subclass(CommandWorkload, name)
 
-    assert accepted is None
+def test_a_check_is_recognized_by_its_form():
+    with pytest.raises(TypeError, match="name it check,"):
+
+        class Asserts(CommandWorkload):
+            def nothing_is_lost(self, entries):
+                for entry in entries:
+                    assert entry.result
+
+    with pytest.raises(TypeError, match="name it check,"):
+
+        class Returns(CommandWorkload):
+            def is_complete(self, history):
+                return all(entry.result for entry in history)
+
+
+def test_a_workload_may_have_methods_for_its_test():
+    class Mine(CommandWorkload):
+        def decode(self, data):  # it resembles `encode`
+            return data[1:]
+
+        def expect(self, command):
+            assert command in self.commands
+
+        def count_of(self, command):  # another file might use these two
+            return self.commands.count(command) if command else None
+
+        def reset(self):
+            pass
+
+    workload = Mine(commands=[b"x"])
+
+    workload.expect(workload.decode(b"-x"))
