@@ -178,7 +178,7 @@ def feed_resumes_from_now(is_repaired):
                             return
                 except ChangesLost:
                     total, saved["position"] = await retry(
-                        store.read, lambda store: (store.total, store.log_index())
+                        store.read, lambda store: (store.total, store.changes().position)
                     )
                     seen.update(range(1, total + 1))
 

@@ -185,10 +185,7 @@ async def jobs(see, a, b):
     "clients", [False, pytest.param(True, marks=pytest.mark.thorough)], ids=["replicate", "connect"]
 )
 @pytest.mark.parametrize("scenario", EVENTS, ids=lambda scenario: scenario.__name__)
-def test_some_run_produces_each_event(scenario, clients, request):
-    if clients and scenario is feeds:
-        reason = "a client's feed never raises ChangesLost; also test without clients=True"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError))
+def test_some_run_produces_each_event(scenario, clients):
     seen = {"a field is stale"} if clients else set()  # they have no such field
 
     @world.replicas(Log, clients=clients)
