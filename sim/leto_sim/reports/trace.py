@@ -76,6 +76,7 @@ class Journal:
         # For each node, the event at which its current incarnation last restored a snapshot.
         self.restored_at_event: dict[str, int] = {}
         self.wrong_restore: PropertyViolated | None = None  # the first; see `restore_checked`
+        self.wrongly_restored = set[str]()  # the nodes without a command since such a restore
         self._applied_commands: dict[bytes, tuple[int, bytes]] = {}  # by their data in the log
         self._hasher = blake2b(digest_size=_DIGEST_BYTES)
         self._unhashed_events: list[tuple[Micros, CanonicalValue, CanonicalValue]] = []
@@ -103,6 +104,12 @@ class Journal:
         """Remember that a node applies a command. `data` is unique, and starts with a header."""
         if self.is_traced and data not in self._applied_commands:
             self._applied_commands[data] = self.events + 1, data[header_bytes:]
+
+    def on_restore_checked(self, name: str, error: PropertyViolated | None) -> None:
+        """Record the result of `restore_checked` for a node."""
+        if error is not None:
+            self.wrong_restore = self.wrong_restore or error
+            self.wrongly_restored.add(name)
 
     def on_restored(self, node: str) -> None:
         """Remember that the node restores a snapshot during the current event."""

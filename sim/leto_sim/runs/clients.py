@@ -30,6 +30,9 @@ class ClientGroup:
     def await_answers(self) -> None:
         """Run until every request has been answered."""
 
+    def send_once_more(self) -> None:
+        """Send the next requests of one stopped client. `await_answers` is then called again."""
+
     def check(self) -> None:
         """Make the final requests to the healthy, idle cluster, and check the replies."""
 
