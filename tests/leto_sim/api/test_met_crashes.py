@@ -129,10 +129,6 @@ def test_an_invariant_that_is_violated_only_once_fails():
     assert broken.value.result is None  # no cluster has failed
 
 
-@pytest.mark.xfail(
-    reason="an invariant that fails only once is printed with a test that passes; look for random numbers or the real clock",
-    raises=AssertionError,
-)
 def test_the_report_says_that_a_violated_invariant_has_not_repeated():
     is_due = map((30).__eq__, count()).__next__
 

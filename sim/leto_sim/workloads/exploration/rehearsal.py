@@ -58,9 +58,7 @@ def _measure_after_each(
                     applied.append(step)
                     adapter.apply(step)
             yield sum(map(len, adapter.snapshot_lines()))
-    except (
-        TooMuchWork
-    ):  # the cluster reports a call that hangs, unless only this state is too large
-        return
+    except TooMuchWork:
+        return  # the cluster reports a call that hangs, unless only this state is too large
     except Exception as error:  # noqa: BLE001 - a command's own exception would be its response
         tally.failure = tally.failure or FailedScript(tuple(applied), describe_failure(error))
