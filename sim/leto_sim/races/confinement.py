@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Final
+from typing import Any, Final
 
 from leto_sim.races import landlock
 
@@ -42,7 +42,7 @@ def confine(directory: Path) -> None:
     _make_mappings_private()
     landlock.confine_to(directory, [*filter(Path.exists, _DEVICES), *_deleted_files()])
     sys.dont_write_bytecode = True
-    tempfile.tempdir = os.environ["TMPDIR"] = str(temporary)
+    _move_temporary_files(temporary)
     with closing(sqlite3.connect(":memory:")) as connection:  # SQLite reads TMPDIR only once
         quoted = str(temporary).replace("'", "''")
         connection.execute(f"pragma temp_store_directory = '{quoted}'")
@@ -51,6 +51,18 @@ def confine(directory: Path) -> None:
     vars(multiprocessing.synchronize)["_multiprocessing"] = SimpleNamespace(SemLock=_new_semaphore)
     if "hypothesis" in sys.modules:
         _move_files_of_hypothesis(directory / "hypothesis")
+
+
+def _move_temporary_files(directory: Path) -> None:
+    """Let `tempfile` use a directory, also if it is given the one that it has chosen earlier."""
+    former, complete = tempfile.tempdir, vars(tempfile)["_sanitize_params"]
+
+    def complete_arguments(prefix: object, suffix: object, given: Any) -> object:  # noqa: ANN401
+        is_former = isinstance(given, str | Path) and str(given) == former
+        return complete(prefix, suffix, str(directory) if is_former else given)
+
+    vars(tempfile)["_sanitize_params"] = complete_arguments
+    tempfile.tempdir = os.environ["TMPDIR"] = str(directory)
 
 
 def _move_files_of_hypothesis(directory: Path) -> None:

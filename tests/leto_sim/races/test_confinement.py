@@ -313,10 +313,6 @@ def test_late_socket():
     assert is_confined == ("the kernel has blocked new TCP connections" in printed)
 
 
-@pytest.mark.xfail(
-    reason="a test is not searched if it uses a temporary directory that was chosen at import; choose it in the test",
-    raises=AssertionError,
-)
 def test_a_temporary_directory_may_be_chosen_at_import(tmp_path):
     addition = f"""{HELPERS}
 TEMPORARY = tempfile.gettempdir()
