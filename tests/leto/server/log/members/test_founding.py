@@ -114,6 +114,16 @@ def test_the_condition_names_a_node_that_is_still_joining(world, machines, found
     assert f"sending the data to {machines[1].name}" in conditions(founder)["no_second_voter"].text
 
 
+def test_the_error_advises_to_wait_for_a_node_that_is_still_joining(world, machines, founder):
+    machines[1].start()
+    world.step_until(lambda: len(founder.raft.configuration.members) == 2)
+    machines[1].kill()
+
+    reply = world.client(founder).execute("SET a 1")
+
+    assert f"it is sending the data to {machines[1].name}. Wait for that" in reply.message
+
+
 def test_a_learner_is_no_second_voter(world, machines, founder):
     machines[1].settings = attrs.evolve(machines[1].settings, role=MemberRole.LEARNER)
     machines[1].start()
