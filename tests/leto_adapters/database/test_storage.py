@@ -54,7 +54,7 @@ class Replica:
 
     def copy_to(self, other):
         self.machine.freeze()(self.directory.with_suffix(".copy"))
-        return other.machine.install(self.directory.with_suffix(".copy"))
+        return other.machine.adopt_snapshot(self.directory.with_suffix(".copy"))
 
 
 @pytest.fixture
@@ -150,6 +150,23 @@ def test_a_wrong_page_is_neither_read_nor_copied(replicas, damage):
         with pytest.raises(PageDamaged):
             use()
     assert 1 == len(reports)
+
+
+@pytest.mark.parametrize("method", ["adopt_snapshot", "install"])
+def test_a_snapshot_stays_intact_while_its_copy_is_in_use(replicas, tmp_path, method):
+    (replica, other), file = replicas, tmp_path / "snapshot"
+    replica.apply(*replica.parts(b"first", {0: b"a", 300: b"b"}))
+    replica.machine.commit({b"note": b"value"})
+    replica.machine.freeze()(file)
+    content = file.read_bytes()
+
+    notes = getattr(other.machine, method)(file)
+    other.apply(*other.parts(b"second", {0: b"c"}))
+
+    assert {b"note": b"value"} == notes
+    assert [b"c", b"b"] == other.read(0, 300)
+    assert 0o600 == other.machine.visible.file.stat().st_mode & 0o777
+    assert content == file.read_bytes()
 
 
 def test_a_small_transaction_is_compressed(replica):

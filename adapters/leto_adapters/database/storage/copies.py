@@ -1,6 +1,6 @@
 """Copies of a store, and conversions between a store and an ordinary database.
 
-All of them verify the pages that they read, so damage on one disk never reaches another.
+All that read pages verify them, so damage on one disk never reaches another.
 """
 
 import os
@@ -34,6 +34,18 @@ def copy_store(snapshot: Snapshot, file: Path) -> None:
             rows = snapshot.store.execute(f"select * from {table}")  # noqa: S608 - a constant
             copy.executemany(f"insert into {table} values ({columns})", rows)  # noqa: S608
         copy.commit()
+
+
+def copy_bytes(source: Path, file: Path) -> None:
+    """Copy a store that has no WAL and no writer, without a look at its content."""
+    file.unlink(missing_ok=True)
+    file.touch(mode=0o600)
+    with source.open("rb") as original, file.open("wb") as copy:
+        piece = memoryview(bytearray(PAGES_PER_SYNC * PAGE_BYTES))
+        while size_bytes := original.readinto(piece):
+            copy.write(piece[:size_bytes])
+            copy.flush()
+            sync_file(file)
 
 
 def verify_store(file: Path, is_abandoned: Callable[[], bool] = lambda: False) -> Head:

@@ -406,7 +406,8 @@ class DiskAdapter(SessionMachine, MachineFiles):
             """Install the file and return its notes, or None if its size or checksum is wrong."""
             if _size_and_checksum(path) != (snapshot.size_bytes, snapshot.checksum):
                 return None
-            return dict(self._machine.install(path))
+            rows = self.hooks.adopt_snapshot(path)
+            return dict(self._machine.install(path) if rows is None else rows)
 
         def adopt_notes(rows: dict[bytes, bytes] | None) -> None:
             """Continue from the installed snapshot's notes, or report a damaged file (None)."""

@@ -1,7 +1,7 @@
 """What Leto's own state machines on disk can customize beyond the public `DiskMachine`."""
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
@@ -33,6 +33,13 @@ class MachineHooks:
         """Return None if `apply` and `commit` may be called now, or else what to wait for first.
 
         After the wait, call this again. The node keeps running meanwhile, but applies nothing.
+        """
+        return None
+
+    def adopt_snapshot(self, _file: Path, /) -> Mapping[bytes, bytes] | None:
+        """Act like `install` for a file from `freeze`, whose checksum has just been verified.
+
+        Return None if the machine has no faster way for that. `install` is then called.
         """
         return None
 
