@@ -15,7 +15,7 @@ import attrs
 
 from benchmarks.support import report
 from benchmarks.support.client import Client
-from benchmarks.support.database_hosts import open_database, query, three_hosts
+from benchmarks.support.database_hosts import node_pid, open_database, query, three_hosts
 from leto_adapters.runtime.resources import process_use
 
 ROW_BYTES = 1000
@@ -79,7 +79,7 @@ def current_term(address: str) -> int:
 
 def node_peak_bytes(directory: Path) -> int:
     """Return the peak memory of a node's process, on Linux."""
-    status = Path(f"/proc/{int((directory / 'LOCK').read_text())}/status").read_text()
+    status = Path(f"/proc/{node_pid(directory)}/status").read_text()
     return int(status.partition("VmHWM:")[2].split()[0]) << 10
 
 

@@ -32,6 +32,11 @@ def open_database(directory: Path):
     return connect(directory, isolation_level=None, timeout=600, cluster_timeout=600)
 
 
+def node_pid(directory: Path) -> int:
+    """Return the process id of a directory's node."""
+    return int((directory / "LOCK").read_text())
+
+
 def query(directory: Path, sql: str) -> list:
     """Return the rows of a statement, from a new connection."""
     with closing(open_database(directory)) as db:
