@@ -41,17 +41,21 @@ from leto_adapters.database.statements import (
     may_add_database,
     parse_control,
 )
+from leto_adapters.database.transaction import SHARED
 from leto_adapters.database.vfs import calls, is_in_callback
 
 _NO_ROW: Final = object()
 # Each row needs these, and a global is faster than an attribute of an enum.
 _UNCHECKED: Final = Intent.UNCHECKED
 _READ: Final = Intent.READ
+_WRITE: Final = Intent.WRITE
 _ATTEMPTS_MAX: Final = 3  # of a statement that is a transaction of its own
 _FINALIZER_WAIT_S: Final = 1.0
 _FINALIZER_POLL_S: Final = 0.001
 _READS: Final = StatementKind.READS
+_CHANGES_ROWS: Final = StatementKind.CHANGES_ROWS
 _is_sqlite_in_transaction: Final = vars(sqlite3.Connection)["in_transaction"].__get__
+_count_sqlite_changes: Final = vars(sqlite3.Connection)["total_changes"].__get__
 # The other methods that enter SQLite. `interrupt` is missing, because it must not wait.
 _LOCKED_METHODS: Final = (
     *("backup", "serialize", "load_extension", "enable_load_extension"),
@@ -117,10 +121,17 @@ class Connection(sqlite3.Connection):
         """Ask SQLite, unless another thread is in it: recent versions would wait with the GIL."""
         if self._leto_lock.acquire(blocking=False):
             try:
-                self._leto_last_state[:] = _is_sqlite_in_transaction(self), super().total_changes
+                self._refresh_state()
             finally:
                 self._leto_lock.release()
         return self._leto_last_state
+
+    def _refresh_state(self) -> bool:
+        """Ask SQLite while holding the lock, and return whether it has a transaction open."""
+        state = self._leto_last_state
+        is_in_transaction: bool = _is_sqlite_in_transaction(self)
+        state[0], state[1] = is_in_transaction, _count_sqlite_changes(self)
+        return is_in_transaction
 
     def share_read_barrier(self, is_shared: bool = True, /) -> None:  # noqa: FBT001, FBT002
         """Let the following reads outside of transactions share one read barrier, or end that.
@@ -191,6 +202,8 @@ class Connection(sqlite3.Connection):
 
     def _prepare_for(self, kind: StatementKind) -> bool:
         """Prepare for an unusual read or a write; return whether it needs the write lock first."""
+        if kind is _CHANGES_ROWS:
+            return not self._leto_has_other_databases
         # With a stale schema, such a statement might wrongly find nothing to do.
         if kind is StatementKind.MAY_WRITE and not self._leto_file.is_stale:
             return False
@@ -407,7 +420,9 @@ class Cursor(sqlite3.Cursor):
         with connection._leto_lock:
             if connection._leto_abort is not None:
                 connection._leave_abort(parse_control(sql), sql)
-            attempts_left = 1 if _is_sqlite_in_transaction(connection) else _ATTEMPTS_MAX
+            if connection._refresh_state():
+                return self._run(super().execute, sql, parameters, is_in_transaction=True)
+            attempts_left = _ATTEMPTS_MAX
             while True:
                 try:
                     is_first = attempts_left == _ATTEMPTS_MAX
@@ -420,7 +435,8 @@ class Cursor(sqlite3.Cursor):
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Self:
         with self.connection._leto_lock:
             self.connection._leave_abort(None)
-            return self._run(super().executemany, sql, parameters)
+            is_open = self.connection._refresh_state()
+            return self._run(super().executemany, sql, parameters, is_in_transaction=is_open)
 
     def executescript(self, script: str, /) -> Self:
         connection = self.connection
@@ -471,23 +487,23 @@ class Cursor(sqlite3.Cursor):
         sql: str,
         parameters: object,
         *,
+        is_in_transaction: bool = False,
         may_speculate: bool = False,
     ) -> Self:
         connection = self.connection
-        file, is_in_transaction = connection._leto_file, connection.in_transaction
+        file = connection._leto_file
         if file.is_speculating:  # a callback of such a statement runs this one
             file.confirm()
         if connection._leto_unfinished:
             self._forget_statement()
             if not is_in_transaction:
                 connection._finish_cursors()
-        self._leto_rows = self._leto_error = None
+        if self._leto_rows is not None:
+            self._leto_rows = self._leto_error = None
         kind = classify(sql[:START_LENGTH]) if isinstance(sql, str) else _READS  # type: ignore[redundant-expr]  # `sqlite3` reports it
         if kind is not _READS and connection._prepare_for(kind):
-            speculates = (
-                may_speculate and kind is StatementKind.CHANGES_ROWS and self._can_speculate(sql)
-            )
-            intent = Intent.SPECULATIVE_WRITE if speculates else Intent.WRITE
+            speculates = may_speculate and kind is _CHANGES_ROWS and self._can_speculate(sql)
+            intent = Intent.SPECULATIVE_WRITE if speculates else _WRITE
         elif connection._leto_shares_barrier and kind is _READS and not is_in_transaction:
             intent = Intent.SHARED_BARRIER_READ
         else:
@@ -510,12 +526,15 @@ class Cursor(sqlite3.Cursor):
             if connection._leto_abort is not None:
                 connection._leto_abort.on_caused_by(parse_control(sql))
             raise
-        if file.is_writing and not connection.in_transaction:
+        lock_level, has_rows = file.transaction.lock_level, self.description is not None
+        if lock_level > SHARED and not (connection._refresh_state() or connection.in_transaction):
             self._commit_statement(intent)
-        elif file.is_locked and self.description is not None:
+        elif lock_level and has_rows:
             connection._leto_unfinished[id(self)] = weakref.ref(self)
-        elif _is_sqlite_in_transaction(connection) and (kind is _READS or not is_in_transaction):
+        elif (kind is _READS or not is_in_transaction) and _is_sqlite_in_transaction(connection):
             connection._leto_savepoints.on_executed(sql, was_in_transaction=is_in_transaction)
+        if kind is _CHANGES_ROWS and not has_rows:  # it has run to its end
+            self._leto_may_have_statement = False
         return self
 
     def _commit_statement(self, intent: Intent) -> None:
@@ -579,10 +598,14 @@ class Cursor(sqlite3.Cursor):
             return self._take_buffered(size)
 
     def fetchall(self) -> list[Any]:
-        with self.connection._leto_lock:
-            if self._leto_rows is None:
-                return self.connection._call(_READ, super().fetchall)
-            return self._take_buffered(-1)
+        connection = self.connection
+        with connection._leto_lock:
+            if self._leto_rows is not None:
+                return self._take_buffered(-1)
+            rows = connection._call(_READ, super().fetchall)
+            if connection._leto_unfinished.pop(id(self), None) is not None:
+                self._leto_may_have_statement = False  # `sqlite3` releases it after the last row
+            return rows
 
     def close(self) -> None:
         self.connection._close_without_waiting(self._close_now)
