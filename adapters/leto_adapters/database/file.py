@@ -353,7 +353,7 @@ class DatabaseFile:
         transaction = self.transaction
         if transaction.failure is not None:
             raise transaction.failure
-        self.snapshot.end_native_reads()  # they would not see the overlay
+        self.snapshot.divert_native_reads()  # they would not see the overlay
         self._link.show_activity()
         end = offset + len(data)
         while data:
@@ -368,7 +368,7 @@ class DatabaseFile:
 
     def truncate(self, size_bytes: int) -> None:
         """Set the size of the file."""
-        self.snapshot.end_native_reads()
+        self.snapshot.divert_native_reads()
         self.transaction.size_bytes = size_bytes
         self.transaction.overlay.truncate(page_count(size_bytes))
 

@@ -38,12 +38,13 @@ class NativeReader:
     Attributes:
         address: The address of its state in C.
         read_function: The address of the function that implements SQLite's `xRead` with it.
+        serves_sqlite: Whether that function may read pages without Python.
     """
 
     def __init__(self, library: ctypes.PyDLL) -> None:
         self._library = library
         self._store_handle: int | None = None
-        self._has_begun = False
+        self._has_begun = self.serves_sqlite = False
         self._page = ctypes.create_string_buffer(PAGE_BYTES)
         self.read_function = sqlite_api.address_of(library, "leto_read")
         self.address: int = library.leto_reader_new()
@@ -65,10 +66,17 @@ class NativeReader:
 
         SQLite's reads of `skipped_pages`, and of a few others, still go to Python.
         """
-        self._has_begun, skipped = True, array("I", skipped_pages)
+        self._has_begun = self.serves_sqlite = True
+        skipped = array("I", skipped_pages)
         self._library.leto_reader_begin(
             self.address, self._store_handle, root, size_bytes, *skipped.buffer_info()
         )
+
+    def divert(self, root: int) -> None:
+        """Send all of SQLite's reads to Python, which can still call `read`."""
+        if self.serves_sqlite:
+            self.begin(root, 0, ())  # each read is beyond the end of an empty file
+            self.serves_sqlite = False
 
     def read(self, number: int) -> bytes | None:
         """Return a page, or None if it is damaged or the reader has not begun."""
@@ -80,7 +88,7 @@ class NativeReader:
         """Leave all further reads to Python, and release the store."""
         if self._has_begun:
             self._library.leto_reader_end(self.address)
-            self._has_begun = False
+            self._has_begun = self.serves_sqlite = False
 
 
 def create_native_reader() -> NativeReader | None:

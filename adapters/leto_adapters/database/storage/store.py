@@ -196,8 +196,15 @@ class Snapshot:
             if self.native_reader is not None and self.head is not None:
                 self.native_reader.begin(self.head.root, self.head.size_bytes, skipped_pages)
 
+    def divert_native_reads(self) -> None:
+        """Make SQLite call Python for each page again. `read` still uses the native reader."""
+        if self.native_reader is not None and self.native_reader.serves_sqlite:
+            with self.lock:
+                if self.head is not None:
+                    self.native_reader.divert(self.head.root)
+
     def end_native_reads(self) -> None:
-        """Make SQLite call Python for each page again."""
+        """Stop using the native reader until the next `begin_native_reads`."""
         if self.native_reader is not None:
             self.native_reader.end()
 
