@@ -23,7 +23,6 @@ from leto_adapters.assembly import AssembledNode
 from leto_adapters.network.listening import listen_as
 from leto_adapters.replicated.disk.adapter import DataDamaged, DiskAdapter
 from leto_adapters.replicated.hosting.arguments import NodePlan
-from leto_adapters.runtime.clock import monotonic_us
 from leto_adapters.runtime.directory import DataDirectory
 from leto_adapters.runtime.driver import Runtime
 
@@ -109,7 +108,6 @@ class ServerRunner:
                 machine=self._machine,
                 embedder=self._plan.embedder,
                 last_secrets=secrets,
-                clock=monotonic_us,
             )
             on_failure.pop_all()
 
