@@ -6,7 +6,6 @@ take turns, and the tables have medians.
 """
 
 import contextlib
-import subprocess
 import sys
 import time
 from collections import defaultdict
@@ -21,11 +20,13 @@ from benchmarks.support import etcd_grpc, report
 from benchmarks.support.client import HOST
 from benchmarks.support.cluster import scratch_directory
 from benchmarks.support.etcd import EtcdNode, three_etcd_nodes
-from benchmarks.support.processes import Failure, free_ports
+from benchmarks.support.processes import free_ports
+from benchmarks.support.workers import Worker
 
 PARTS = ("calls", "lookup", "idle")
 _COUNTS = {1: 500, 50: 5_000}  # operations in a round, by the number of callers
 _IDLE_CLIENTS, _IDLE_S = 200, 10
+_WORKER = "benchmarks.speed.object_clients_worker"
 
 
 @attrs.frozen
@@ -40,36 +41,22 @@ class Figures:
         return self.text
 
 
-class _Worker:
-    def __init__(self, *arguments: str) -> None:
-        command = [sys.executable, "-m", "benchmarks.speed.object_clients_worker", *arguments]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        self._process = subprocess.Popen(command, text=True, bufsize=1, **pipes)  # noqa: S603
-
-    def ask(self, *order: object) -> float:
-        print(*order, file=self._process.stdin)
-        if not (answer := self._process.stdout.readline()):
-            raise Failure(f"a worker has ended instead of doing {order}")
-        return float(answer)
-
-    def close(self) -> None:
-        self._process.kill()
-        self._process.communicate()
-
-
 @contextlib.contextmanager
-def _hosts(scratch: Path, count: int) -> Generator[dict[str, _Worker]]:
+def _hosts(scratch: Path, count: int) -> Generator[dict[str, Worker]]:
     """Yield hosts by their addresses, the leader first."""
     addresses = [f"{HOST}:{port}" for port in free_ports(count)]
     with contextlib.ExitStack() as stack:
         folder = stack.enter_context(scratch_directory(scratch))
-        hosts = {each: _Worker(",".join(addresses), each, str(folder / each)) for each in addresses}
+        hosts = {
+            each: Worker(_WORKER, ",".join(addresses), each, str(folder / each))
+            for each in addresses
+        }
         for host in hosts.values():
             stack.callback(host.close)
         yield dict(sorted(hosts.items(), key=lambda item: -item[1].ask("leads")))
 
 
-def _time_of(workers: Sequence[_Worker]) -> float:
+def _time_of(workers: Sequence[Worker]) -> float:
     return sum(worker.ask("time") for worker in workers)
 
 
@@ -92,7 +79,7 @@ def _compare_calls(scratch: Path, rounds: int) -> Iterator[str]:
         nodes = [] if missing else stack.enter_context(three_etcd_nodes(scratch))
         hosts = stack.enter_context(_hosts(scratch, 3))
         address, member = next(iter(hosts.items()))
-        client = stack.enter_context(contextlib.closing(_Worker(address)))
+        client = stack.enter_context(contextlib.closing(Worker(_WORKER, address)))
         workers = [*hosts.values(), client]
         client.ask("call", 50, 500)
         cases = [(operation, callers) for operation in ("call", "read") for callers in _COUNTS]
@@ -135,7 +122,7 @@ def _compare_lookups(scratch: Path, rounds: int) -> Iterator[str]:
         time.sleep(_IDLE_S)  # for snapshots
         times_s, memory = defaultdict(list), defaultdict(list)
         for address, host in list(hosts.items()) * rounds:
-            with contextlib.closing(_Worker(address)) as client:
+            with contextlib.closing(Worker(_WORKER, address)) as client:
                 client.ask("time")  # it has connected
                 before = _time_of([host, client])
                 client.ask("read", 1, 1)
@@ -146,7 +133,10 @@ def _compare_lookups(scratch: Path, rounds: int) -> Iterator[str]:
 
 
 def _measure_idle(scratch: Path, _rounds: int) -> Iterator[str]:
-    with _hosts(scratch, 3) as hosts, contextlib.closing(_Worker(",".join(hosts))) as client:
+    with (
+        _hosts(scratch, 3) as hosts,
+        contextlib.closing(Worker(_WORKER, ",".join(hosts))) as client,
+    ):
         client.ask("connect", _IDLE_CLIENTS - 1, ",".join(hosts))
         before, began = _time_of(list(hosts.values())), time.perf_counter()
         time.sleep(_IDLE_S)
