@@ -112,6 +112,7 @@ class ChangeLog:
     def restart_after(self, position: Position) -> None:
         """Discard all records, because the machine's state was replaced by that at `position`."""
         self._groups.clear()
+        self._found: tuple[Position, CallRecord] | None = None  # by the last `first_after`
         self._call_count = self._size_bytes = 0
         self._start = self.committed = self.executed = position
 
@@ -208,6 +209,10 @@ class ChangeLog:
                 f"the feed is at log index {position[0]}, but this node only has the changes since"
                 f" index {self._start[0]}: read the current state, and start a new feed"
             )
+        if position >= self.committed:  # as for each feed that waits
+            return None
+        if self._found is not None and self._found[0] == position:  # as for all feeds but one
+            return self._found[1]
         number = bisect_right(self._groups, position, key=attrgetter("last"))
         if number == len(self._groups):
             return None
@@ -215,7 +220,8 @@ class ChangeLog:
         offset = (
             position[1] - group.last[1] + len(group.bodies) if position[0] == group.last[0] else 0
         )
-        return group.record_at(max(offset, 0))
+        self._found = position, group.record_at(max(offset, 0))
+        return self._found[1]
 
     def check_invariants(self) -> None:
         """Assert that the calls are committed, in order and within their limits."""

@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import sqlite3
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from leto_adapters.replicated import (
     Machine,
     NodeStopped,
     Refused,
+    change_feed,
     command,
     replicate,
     replicate_blocking,
@@ -88,6 +90,52 @@ async def test_all_nodes_have_the_same_changes_and_indexes(options, is_shared):
             a.changes(after=changes[3].index)  # which the next change may share
         position = json.loads(json.dumps(changes[3].position))
         assert changes[4:] == await take(a.changes(after=position), 248)
+
+
+@dataclass(frozen=True)
+class Basket:
+    items: list[str]
+
+
+class Till(Machine):
+    @command
+    def scan(self, basket: Basket, prices: dict[str, list[int]]) -> list[str]:
+        return [*basket.items, *prices]
+
+    @command
+    def open(self, name: str) -> None:
+        pass
+
+
+async def test_feeds_share_the_decoding_of_a_change_but_no_mutable_value(options, monkeypatch):
+    decoded, decode = [], change_feed._decode
+    monkeypatch.setattr(change_feed, "_decode", lambda *each: decoded.append(1) or decode(*each))
+    async with replicate(Till(), **options[0]) as till:
+        feeds = [till.changes() for _ in range(3)]
+        await till.scan(Basket(["tea"]), {"jam": [2]})
+        await till.open("a")
+
+        for feed in feeds:
+            scanned, opened = await take(feed, 2)
+            assert {"basket": Basket(["tea"]), "prices": {"jam": [2]}} == scanned.arguments
+            assert (["tea", "jam"], {"name": "a"}) == (scanned.result, opened.arguments)
+            scanned.arguments["basket"].items.clear()
+            scanned.arguments["prices"]["jam"].clear()
+            scanned.result.clear()
+            opened.arguments.clear()
+
+    assert 2 == len(decoded)
+
+
+def test_only_the_latest_changes_stay_decoded(monkeypatch):
+    monkeypatch.setattr(change_feed, "_decode", lambda *_: ("sell", {}, None))
+    decoded, kept = change_feed.DecodedCalls(), []
+
+    for index, size_bytes in enumerate([1] * 1_500 + [2 << 20, 1, 1]):
+        decoded.decode(None, change_log.CallRecord((index, 1), 0, bytes(size_bytes), b""))
+        kept.append(len(decoded._calls))
+
+    assert [1_000, 1, 1, 2] == kept[-4:]
 
 
 async def test_a_slow_consumer_gets_an_error(options, monkeypatch):
