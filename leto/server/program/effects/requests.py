@@ -33,6 +33,8 @@ CONTENTS: Final = b"CONTENTS"
 DROPPED: Final = b"DROPPED"
 REQUESTS: Final = frozenset((OUTCOMES, REPLY, REWRITE, CONTENTS, DROPPED))
 
+_TYPICAL_CALL_BYTES: Final = 640  # ten small records
+
 DECLINED_PREFIX: Final = b"{!"
 """The start of a declined call's response, which `Retry` and a reason follow.
 
@@ -59,9 +61,14 @@ def decode_outcomes(request: Request) -> Outcomes:
     )
 
 
-def count_outcomes(request: Request) -> int:
-    """Return the number of calls in an OUTCOMES request."""
-    return int(request[5])
+def weigh_calls(count: int, size_bytes: int) -> int:
+    """Return how many typical calls take as long to apply as `count` calls of this total size."""
+    return max(count, size_bytes // _TYPICAL_CALL_BYTES)
+
+
+def weigh_outcomes(request: Request) -> int:
+    """Return the result of `weigh_calls` for an OUTCOMES request."""
+    return weigh_calls(int(request[5]), len(request[6]))
 
 
 class Retry(Enum):
