@@ -33,7 +33,7 @@ CONTENTS: Final = b"CONTENTS"
 DROPPED: Final = b"DROPPED"
 REQUESTS: Final = frozenset((OUTCOMES, REPLY, REWRITE, CONTENTS, DROPPED))
 
-_TYPICAL_CALL_BYTES: Final = 640  # ten small records
+_TYPICAL_CALL_BYTES: Final = 256  # four small records
 
 DECLINED_PREFIX: Final = b"{!"
 """The start of a declined call's response, which `Retry` and a reason follow.
