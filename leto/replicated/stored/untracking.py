@@ -4,18 +4,24 @@ Reference counting still frees an untracked object, but only if that is in no re
 fields of an immutable record are older than the record, so only an attribute that is added later,
 such as a cached property, could lead back to it.
 
+Untracking a record and its key would add several percent to a call. So it happens when a node reads
+or writes a snapshot, or digests its fields.
+
 Invariants:
     1. An instance is untracked only if its class has no means to change it after its construction.
 """
 
+from collections.abc import Iterable
 from functools import cache
+from gc import is_tracked
+from itertools import repeat
 from types import FunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final
 
 import attrs
 
 from leto.levels import EFFECTS_LEVEL
-from leto.replicated.codec import SCALARS, Codec, Convert, Type, origin_of
+from leto.replicated.codec import SCALARS, Type, origin_of
 from leto.replicated.direct_copies import stored_parameters
 from leto.replicated.mutable_parts import may_have_mutable_part
 from leto.replicated.stored.structure import inner_classes
@@ -28,31 +34,20 @@ _WAYS_TO_ASSIGN: Final = frozenset(("__setattr__", "__dict__", "__set__", "vars"
 _GENERATED: Final = frozenset(("__doc__", "__init__", "__setattr__", "__setstate__", "__repr__"))
 
 
-def with_untracking(codec: Codec) -> Codec:
-    """Return a codec that untracks the values which it creates, as far as that is safe."""
-    if all(
-        _inner_fields(cls) is None for cls in [origin_of(codec.kind), *inner_classes(codec.kind)]
-    ):
-        return codec
-
-    def untracking(convert: Convert) -> Convert:
-        return lambda source: _untrack(convert(source))
-
-    def round_trip(value: object) -> tuple[object, object]:
-        plain, copy = codec.round_trip(value)
-        return plain, _untrack(copy)
-
-    decode, normalize = untracking(codec.decode), untracking(codec.normalize)
-    return attrs.evolve(codec, decode=decode, normalize=normalize, round_trip=round_trip)
+def may_untrack(annotation: Type) -> bool:
+    """Return whether `untrack_all` can have an effect on values of a type."""
+    classes = origin_of(annotation), *inner_classes(annotation)
+    return any(_inner_fields(cls) is not None for cls in classes)
 
 
-def _untrack(value: Any) -> Any:
-    cls: Type = type(value)
-    if (names := _inner_fields(cls)) is not None:
-        untrack_gc(value)
-        for name in names:
-            _untrack(getattr(value, name))
-    return value
+def untrack_all(values: Iterable[Any]) -> None:
+    """Untrack those of the values for which that is safe, and the records inside them."""
+    for value in filter(is_tracked, values):
+        cls: Type = type(value)
+        if (names := _inner_fields(cls)) is not None:
+            untrack_gc(value)
+            if names:
+                untrack_all(map(getattr, repeat(value), names))
 
 
 @cache

@@ -8,9 +8,9 @@ from uuid import UUID
 import attrs
 import pytest
 
-from leto.levels import NEWEST_PROGRAM_LEVEL
 from leto.replicated import Machine, command
-from leto.replicated.value_types import ValueType
+from leto.replicated.stored.untracking import untrack_all
+from leto.server.program.replicated_machine import ReplicatedMachine
 from tests.support.programs import EffectsLog
 
 
@@ -37,12 +37,15 @@ class Shop(Machine):
         self.orders[UUID(int=1)] = Order(UUID(int=2), Price(200))
 
 
-def test_no_node_tracks_its_keys_and_records():
-    log = EffectsLog(Shop(), Shop())
-
+def test_neither_the_writer_nor_the_reader_of_a_snapshot_tracks_its_records():
+    log, reader = EffectsLog(Shop()), ReplicatedMachine(Shop())
     log.call("sell")
 
-    for node in log.nodes:
+    reader.begin_restore()
+    reader.restore_chunk(b"".join(log.leader.snapshot(1_000)))
+    reader.finish_restore()
+
+    for node in log.leader, reader:
         [(key, order)] = node.machine.orders.items()
         assert not any(map(gc.is_tracked, [key, order, order.customer, order.price]))
 
@@ -89,4 +92,6 @@ class Unfrozen(Order):
     "value", [Cached(1), CachedInSlot(1), CachedByHand(1), WithHook(1), Unfrozen(UUID(int=1), None)]
 )
 def test_a_record_that_can_refer_to_itself_stays_tracked(value):
-    assert gc.is_tracked(ValueType(type(value), NEWEST_PROGRAM_LEVEL).codec.normalize(value))
+    untrack_all([value])
+
+    assert gc.is_tracked(value)
