@@ -14,7 +14,7 @@ from sortedcontainers import SortedDict
 from leto_adapters.replicated import Machine, command, replicate
 
 _TICK_S = 0.005
-_LOADING_TASKS, _ORDERS_PER_CALL = 20, 500
+_LOADING_TASKS, _ORDERS_PER_CALL = 50, 100
 
 
 @dataclass(frozen=True)
