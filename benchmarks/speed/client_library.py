@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from operator import truediv
 from pathlib import Path
 from statistics import median
@@ -184,7 +185,8 @@ async def _measure_rounds(cluster: Cluster, redis: RedisServer, rounds: int) -> 
             return [wrap(await stack.enter_async_context(new())) for _ in range(_IDLE_WORKERS)]
 
         async def open_plain(port: int) -> list[Operations]:
-            return await open_all(lambda: Redis(HOST, port, socket_timeout=60), _plain_operations)
+            new = partial(Redis, host=HOST, port=port, socket_timeout=60)
+            return await open_all(new, _plain_operations)
 
         library = await open_all(lambda: connect(f"{HOST}:{leader.port}"), _library_operations)
         systems = (
