@@ -7,6 +7,7 @@ import redis
 
 from leto_adapters.commands import backup, export, restore
 from leto_adapters.processes import wait_until
+from leto_adapters.stored_files.backup_file import read_backup
 from tests.support.real_nodes import free_ports, start
 
 IN_2100_MS = 4_102_444_800_000
@@ -109,7 +110,8 @@ def test_the_leader_provides_the_data_if_the_first_node_cannot(
     assert 0 == command.main([str(file), "-a", f"{empty_node.port},{follower.port}"])
 
     assert f"from {leader.name}" in capsys.readouterr().out
-    assert b"acknowledged" in file.read_bytes()
+    chunks = read_backup(file)[0].read_chunks() if command is backup else [file.read_bytes()]
+    assert b"acknowledged" in b"".join(chunks)
 
 
 def test_a_user_that_the_first_node_does_not_know_yet_gets_a_backup(
