@@ -7,7 +7,7 @@ dispatches the three that contain other requests: TRANSACTION, OUTCOME and FORWA
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from leto.control_commands import CLOCK, EPOCH, LEVEL, parse_level
 from leto.kv.requests.envelope import CHANGE_SETTINGS, CHANGE_USERS, COMPARE, EVICT, RELAYED
@@ -28,7 +28,7 @@ from leto.levels import COMMAND_LEVEL, EPOCHS_LEVEL
 from leto.resp import OK, Reply, Request
 from leto.steps import Incremental, Steps
 
-ControlHandler: TypeAlias = Callable[[KeyValueState, Request], Reply | Incremental[Reply]]
+type ControlHandler = Callable[[KeyValueState, Request], Reply | Incremental[Reply]]
 """A function that executes a control command, given the arguments after its name."""
 
 

@@ -15,7 +15,7 @@ from leto.raft.status import Status
 Observer: TypeAlias = Callable[[Event, Sequence[Action] | None], None]
 """A callback for each handled event and its actions, which are None in the middle of a batch."""
 
-ObserverFactory: TypeAlias = Callable[[Status, Config, Restored], Observer | None]
+type ObserverFactory = Callable[[Status, Config, Restored], Observer | None]
 
 
 class Hook:

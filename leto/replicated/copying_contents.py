@@ -5,16 +5,14 @@ Every way to read an element leads through `__getitem__`, which returns a copy.
 
 import operator
 from collections.abc import ItemsView, Iterable, Iterator, ValuesView
-from typing import TYPE_CHECKING, Any, Self, SupportsIndex, cast
+from typing import Any, Self, SupportsIndex, cast
 
 from leto.replicated.changes import UndoLog
 from leto.replicated.contents import SharedDict, SharedList, isolated
 from leto.replicated.mutable_parts import ATOMIC_TYPES
 from leto.replicated.type_protocols import CollectionRules
 from leto.replicated.working_copies import RUNNING_COMMAND
-
-if TYPE_CHECKING:
-    from leto.replicated.value_types import ValueType
+lazy from leto.replicated.value_types import ValueType
 
 
 class CopyingDict[K, V](SharedDict[K, V]):

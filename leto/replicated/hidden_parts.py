@@ -23,7 +23,7 @@ from leto.replicated.type_hints import walk_type
 
 # ruff: noqa: ANN401 - values of any type
 
-_UNSET: Final = object()
+_UNSET: Final = sentinel("_UNSET")
 _COPIES_MAX: Final = 20  # even a default that is a coin toss almost surely differs in one of them
 _COPIED_BYTES_MAX: Final = 1 << 20
 _EXAMINED_CLASSES: Final = WeakSet[type]()

@@ -4,9 +4,9 @@ It accepts the same requests, but scans them byte by byte. When compiled, that i
 as the original. When interpreted, it would be three times as slow.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - compiled, so an import cannot be lazy
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final  # noqa: TID251 - compiled, so an import cannot be lazy
 
 from leto.resp.length_headers import ARGUMENTS_MAX, BULK_BYTES_MAX, WINDOW_BYTES
 

@@ -7,7 +7,7 @@ metadata of an attrs class with the same fields.
 
 import copyreg
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any  # noqa: TID251 - compiled, so an import cannot be lazy
 
 import attrs
 

@@ -20,7 +20,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import zip_longest
 from operator import attrgetter
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 from urllib.parse import quote
 
 import attrs
@@ -91,7 +91,7 @@ class Damage:
         return f"{self.path} is damaged: {self.reason}"
 
 
-OnDamage: TypeAlias = Callable[[Damage], object]
+type OnDamage = Callable[[Damage], object]
 
 
 @attrs.frozen

@@ -6,7 +6,7 @@ coroutines into blocking calls.
 
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any  # noqa: TID251 - only type checkers see that block
 
 from leto_adapters.client.cluster import DEFAULT_TIMEOUT_S, Cluster, connect
 from leto_adapters.threads import BlockingContext, BlockingProxy, LoopThread

@@ -5,12 +5,10 @@
 import sqlite3
 from collections.abc import Callable
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from leto_adapters.database.file import Intent
-
-if TYPE_CHECKING:
-    from leto_adapters.database.connection import Connection
+lazy from leto_adapters.database.connection import Connection
 
 
 def _forwarded(method: Callable[..., Any]) -> Callable[..., Any]:

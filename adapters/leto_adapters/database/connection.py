@@ -44,7 +44,7 @@ from leto_adapters.database.statements import (
 from leto_adapters.database.transaction import SHARED
 from leto_adapters.database.vfs import calls, is_in_callback
 
-_NO_ROW: Final = object()
+_NO_ROW: Final = sentinel("_NO_ROW")
 # Each row needs these, and a global is faster than an attribute of an enum.
 _UNCHECKED: Final = Intent.UNCHECKED
 _READ: Final = Intent.READ

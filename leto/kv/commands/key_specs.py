@@ -4,17 +4,16 @@ They are derived from the command's declaration. The server uses them to find th
 and COMMAND INFO reports them, so that cluster clients can route requests.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - compiled, so an import cannot be lazy
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final  # noqa: TID251 - compiled, so an import cannot be lazy
 
 import attrs
 
 from leto.resp import MapReply, Reply, Request, SetReply, Simple, parse_integer
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
-
     from leto.kv.commands.syntax import Argument
 
 READ_ACCESS: Final = "RO access"

@@ -6,7 +6,7 @@ error as in Redis.
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, lru_cache
-from typing import Final, TypeAlias, overload
+from typing import Final, overload
 
 import attrs
 
@@ -16,7 +16,7 @@ from leto.kv.commands.table import Command, get_validated_command
 from leto.kv.errors import CommandError, required
 from leto.resp import INTEGER_MAX, ErrorReply, Request, parse_integer
 
-NumberParser: TypeAlias = Callable[[bytes], int]
+type NumberParser = Callable[[bytes], int]
 
 
 class Options:

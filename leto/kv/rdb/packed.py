@@ -18,9 +18,9 @@ import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
-Unpack: TypeAlias = Callable[[bytes], Iterator[list[bytes]]]
+type Unpack = Callable[[bytes], Iterator[list[bytes]]]
 
 # A multiple of two and three, so that a chunk never separates a field from its value and expiry.
 STRINGS_PER_CHUNK: Final = 1_200

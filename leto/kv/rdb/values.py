@@ -54,7 +54,7 @@ _TIME: Final = struct.Struct("<q")
 _SPECIAL_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}
 _QUICKLIST_PLAIN_NODE: Final = 1  # a quicklist node that holds one large element, not a listpack
 
-_ValueReader: TypeAlias = Callable[[RdbInput], Iterable[Chunk]]
+type _ValueReader = Callable[[RdbInput], Iterable[Chunk]]
 
 
 def read_string(source: RdbInput) -> Iterator[Chunk]:

@@ -12,7 +12,7 @@ Invariants:
 
 from collections.abc import Callable, Iterable
 from itertools import chain
-from typing import Final, TypeAlias
+from typing import Final
 
 from leto.kv import errors
 from leto.kv.commands.table import Command, Kind
@@ -22,7 +22,7 @@ from leto.kv.types.sorted_sets.commands import zadd_options
 from leto.resp import ErrorReply, Reply, Request, parse_double
 from leto.steps import ELEMENTS_AT_ONCE, ELEMENTS_PER_STEP, Incremental, Steps
 
-_MergeReplies: TypeAlias = Callable[[list[Reply]], Reply]
+type _MergeReplies = Callable[[list[Reply]], Reply]
 
 
 def _sum_replies(replies: list[Reply]) -> Reply:

@@ -10,7 +10,7 @@ up to date.
 
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeAlias
+from typing import TYPE_CHECKING, ClassVar, Final, Self, TypeAlias  # noqa: TID251 - compiled, so an import cannot be lazy
 
 from leto.kv.storage.paged_string import String
 from leto.resp import Simple

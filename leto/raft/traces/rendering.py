@@ -11,7 +11,7 @@ from leto.raft.traces.record import Record
 from leto.raft.types import EntryId, NodeId
 
 Value: TypeAlias = int | str | bool | list[int] | None
-NameOf: TypeAlias = Callable[[NodeId], str]
+type NameOf = Callable[[NodeId], str]
 
 _Field: TypeAlias = EntryId | Reason | tuple[NodeId, ...] | int | str | None
 
@@ -44,7 +44,7 @@ def describe(record: Record, name_of: NameOf) -> str:
     return f"{step}: {' '.join(fields)}" if fields else step
 
 
-def _format_field(field: "attrs.Attribute[_Field]", value: _Field, name_of: NameOf) -> str:
+def _format_field(field: attrs.Attribute[_Field], value: _Field, name_of: NameOf) -> str:
     """Format one field as `name=value`, or a reason as its description."""
     if isinstance(value, Reason):
         return value.value

@@ -64,7 +64,7 @@ from leto.replicated.values import codec_of
 
 _DEFAULT_BYTES_MAX: Final = 4_096
 _REQUIRED: Final = Parameter.empty
-_COMPUTED: Final = object()  # a default that is not a constant
+_COMPUTED: Final = sentinel("_COMPUTED")  # a default that is not a constant
 
 
 def describe_machine(machine: Machine, commands: Mapping[str, CommandEntry]) -> Schema:

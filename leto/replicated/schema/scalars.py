@@ -8,7 +8,7 @@ from leto.replicated.converters import TEXT_TYPES_BY_NAME
 from leto.replicated.schema.model import Plain, Shape
 from leto.replicated.values import codec_of
 
-NO_VALUE: Final = object()
+NO_VALUE: Final = sentinel("NO_VALUE")
 BUILTIN_TYPES: Final[dict[str, type]] = {
     "None": type(None),
     "bool": bool,

@@ -20,7 +20,7 @@ from leto.replicated.type_hints import read_annotations, substitute_type_variabl
 
 # ruff: noqa: ANN401 - records and plain data
 
-_ABSENT: Final = object()
+_ABSENT: Final = sentinel("_ABSENT")
 _CACHED_HASH: Final = "_attrs_cached_hash"
 
 

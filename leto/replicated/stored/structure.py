@@ -29,7 +29,7 @@ from leto.replicated.type_hints import read_annotations, wrapped_type
 
 _DICTS: Final = (dict, Counter, OrderedDict, defaultdict)
 _SCALARS: Final = (*ATOMIC_TYPES, Enum, Decimal)
-_ABSENT: Final = object()
+_ABSENT: Final = sentinel("_ABSENT")
 _set_attribute: Final = object.__setattr__
 
 

@@ -1,7 +1,7 @@
 """The description of a library that embeds a node, which the server gets before its start."""
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import attrs
 
@@ -11,7 +11,7 @@ from leto.server.admin.condition import Condition
 from leto.server.admin.store_status import InfoFields
 from leto.server.wording import KEYWORD_WORDING, Wording
 
-LeaderHandler: TypeAlias = Callable[[Request, Callable[[Reply], None]], None]
+type LeaderHandler = Callable[[Request, Callable[[Reply], None]], None]
 """A function that gets a request, and a function that sends the reply if called in a turn."""
 
 

@@ -3,15 +3,13 @@
 The monitor has its own timer, so it keeps running while the disk hangs.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from leto.raft.types import Micros
 from leto.server.admin.health import find_conditions
 from leto.server.admin.open_ports import check_open_ports
 from leto.server.admin.status import ServerStatus
 from leto.server.host.timers import Timer, Timers
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 SAMPLE_INTERVAL_US: Final = 1_000_000
 CHECK_INTERVAL_US: Final = 10_000_000
@@ -66,7 +64,7 @@ class HealthMonitor:
         for condition in check_open_ports(self._server):
             self._turn.log_warning(condition.text)
 
-    def _log_conditions(self, now: "Micros") -> None:
+    def _log_conditions(self, now: Micros) -> None:
         """Log the health conditions that persist, once an hour, and those that have ended.
 
         A condition is first logged when two consecutive checks find it. Its end is logged only if

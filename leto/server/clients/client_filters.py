@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -12,7 +12,7 @@ from leto.server.clients.auth import AccessControl
 from leto.server.clients.client_info import format_client_flags, format_local_address
 from leto.server.clients.connections import ClientConnection
 
-ClientPredicate: TypeAlias = Callable[[ClientConnection], bool]
+type ClientPredicate = Callable[[ClientConnection], bool]
 
 _TYPES: Final = (b"normal", b"master", b"primary", b"replica", b"slave", b"pubsub")
 # All client flags of Redis. Leto's connections never have most of them.

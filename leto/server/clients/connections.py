@@ -16,7 +16,7 @@ Invariants:
 """
 
 from collections.abc import Callable, Sequence
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from leto.kv.storage.meter import WORK_PER_STEP
 from leto.raft.types import Micros
@@ -744,10 +744,10 @@ class ClientConnection(ClientState, Requester, Client, Endpoint):
             self._owner.timers.call_in(_UNREAD_POLL_US, self._poll_unread_output)
 
 
-ImmediateHandler: TypeAlias = Callable[[ClientConnection, Request], Reply]
+type ImmediateHandler = Callable[[ClientConnection, Request], Reply]
 """A command handler that returns its reply."""
 
-CommandHandler: TypeAlias = Callable[[ClientConnection, Request], None]
+type CommandHandler = Callable[[ClientConnection, Request], None]
 """A command handler that queues its reply, or a placeholder for it, on the connection."""
 
 

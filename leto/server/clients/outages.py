@@ -24,23 +24,18 @@ Invariants:
        logged in.
 """
 
-from __future__ import annotations
+from collections.abc import Callable, Mapping, Sized
+from typing import Final
 
-from typing import TYPE_CHECKING, Final
-
+from leto.raft.types import Micros
+from leto.server.clients.connections import ClientConnection
+from leto.server.host.host import Host
 from leto.server.host.timers import Timer
+from leto.server.log.availability import Availability
+from leto.server.log.batches import WriteBatcher
 from leto.server.log.errors import LOCAL_DISK_FULL
 from leto.server.log.pending import PendingReply
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sized
-
-    from leto.raft.types import Micros
-    from leto.server.clients.connections import ClientConnection
-    from leto.server.host.host import Host
-    from leto.server.log.availability import Availability
-    from leto.server.log.batches import WriteBatcher
-    from leto.server.world import ConnectionId
+from leto.server.world import ConnectionId
 
 _POLL_INTERVAL_US: Final = 250_000
 

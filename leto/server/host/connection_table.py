@@ -11,7 +11,7 @@ Invariants:
 """
 
 from collections.abc import Callable
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from leto.server.host.turn import Turn
 from leto.server.world import (
@@ -46,10 +46,10 @@ class Endpoint(Protocol):
         ...
 
 
-ConnectCallback: TypeAlias = Callable[[ConnectionDialled], Endpoint]
+type ConnectCallback = Callable[[ConnectionDialled], Endpoint]
 """A callback for a successful dial. It returns the endpoint for the new connection."""
 
-DialFailureCallback: TypeAlias = Callable[[DialFailed], None]
+type DialFailureCallback = Callable[[DialFailed], None]
 """A callback for a failed dial."""
 
 

@@ -9,7 +9,6 @@ contents of the disk are unknown, so no further job is submitted (fail-stop).
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import TypeAlias
 
 from leto.raft.errors import EventOutOfOrder
 from leto.server.host.tasks import Task, drive
@@ -17,7 +16,7 @@ from leto.server.host.turn import Turn
 from leto.server.world import DiskJob
 from leto.wal import DiskOperation, ReadAt
 
-JobCallback: TypeAlias = Callable[[tuple[bytes, ...]], None]
+type JobCallback = Callable[[tuple[bytes, ...]], None]
 """A callback that receives the results of a job's read steps."""
 
 

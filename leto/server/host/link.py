@@ -4,26 +4,22 @@ A link decodes incoming messages, and buffers outgoing bytes until the next flus
 `leto.server.host.links` handles the messages and decides when to close the link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
+from leto.raft.types import NodeId
+from leto.ropes import Body
 from leto.server.addresses import Address, parse_address
 from leto.server.host.connection_table import Endpoint
+from leto.server.host.secret import LinkHandshake
+from leto.server.host.turn import Turn
+from leto.server.world import ConnectionId
 from leto.wire import LONG_STRING_OFFSETS, FrameReader, Hello, PeerMessage, Unreadable, decode
-
-if TYPE_CHECKING:
-    from leto.raft.types import NodeId
-    from leto.ropes import Body
-    from leto.server.host.secret import LinkHandshake
-    from leto.server.host.turn import Turn
-    from leto.server.world import ConnectionId
 
 HANDSHAKE_BYTES_MAX: Final = 64 << 10
 """How much a peer may send until it is authenticated. Decoding a large frame takes seconds."""
 
-HandshakeCallback: TypeAlias = Callable[[Hello | str], None]
+type HandshakeCallback = Callable[[Hello | str], None]
 """A callback that receives the `Hello` of the dialled node, or an error message."""
 
 

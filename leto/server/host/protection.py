@@ -12,19 +12,12 @@ Invariants:
        the other nodes for dead, and advise a forced recovery.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from leto.server.addresses import is_loopback_address, parse_address
-from leto.server.settings import InvalidSettings
+from leto.server.settings import InvalidSettings, Settings
 from leto.server.wording import SERVER_WORDING
 from leto.server.world import Port
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from leto.server.settings import Settings
 
 
 class Protection:

@@ -10,14 +10,14 @@ reads from any of them.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from leto.server.host.connection_table import Endpoint
 from leto.server.host.host import Host
 from leto.server.world import ConnectionAccepted, ConnectionId
 from leto.wire import FRAME_MAGIC
 
-Acceptor: TypeAlias = Callable[[ConnectionAccepted], Endpoint]
+type Acceptor = Callable[[ConnectionAccepted], Endpoint]
 
 NEW_CONNECTIONS_MAX: Final = 256  # all silent connections, also those in their grace period
 SILENT_CONNECTIONS_MAX: Final = 32  # above this number, one is given up after its grace period

@@ -14,7 +14,7 @@ the fingerprint of the provisional users, so the leader rejects them unless it h
 """
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.control_commands import LEVEL
 from leto.kv import CHANGE_USERS, KeyValueMachine, unwrap_envelope
@@ -22,6 +22,7 @@ from leto.kv.control import CONTROL_HANDLERS
 from leto.kv.sharding.changes import CHANGE_SHARD_MAP
 from leto.kv.sharding.shared_state import CHANGE_SHARED_STATE
 from leto.raft.entries import Command, Entry, Restored
+from leto.raft.types import Index
 from leto.resp import Request
 from leto.server.clients.auth import AccessControl
 from leto.server.host.host import Host
@@ -30,9 +31,6 @@ from leto.server.log.cluster_view import ClusterView
 from leto.server.log.entries import batch_spans, decode_requests
 from leto.server.log.log import ReplicatedLog
 from leto.steps import Steps
-
-if TYPE_CHECKING:
-    from leto.raft.types import Index
 
 _POLL_INTERVAL_US: Final = 10_000
 _USER_CHANGES: Final = (CHANGE_USERS, CHANGE_SHARED_STATE)

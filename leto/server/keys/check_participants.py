@@ -6,21 +6,15 @@ snapshot. So the leader stops waiting for a node as soon as one of these may hav
 starts another check when that node is back. Digests that arrive nevertheless still count.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
+from collections.abc import Collection
 
 import attrs
 
 from leto.raft.status import Mode
-
-if TYPE_CHECKING:
-    from collections.abc import Collection
-
-    from leto.raft.types import NodeId
-    from leto.server.host.links import Links
-    from leto.server.log.raft_driver import RaftDriver
-    from leto.server.world import ConnectionId
+from leto.raft.types import NodeId
+from leto.server.host.links import Links
+from leto.server.log.raft_driver import RaftDriver
+from leto.server.world import ConnectionId
 
 
 @attrs.frozen

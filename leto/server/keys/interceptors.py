@@ -8,7 +8,7 @@ Invariants:
     1. A connection's requests keep their order: if one is delayed, all later ones are too.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.kv import FORWARDED, Command, KeyValueMachine, Kind, command_for, find_command
 from leto.resp import OK, ErrorReply, Request
@@ -18,9 +18,7 @@ from leto.server.host.timers import Timer
 from leto.server.keys.routing import Router
 from leto.server.keys.slowlog import SlowLog
 from leto.server.log.deadlines import ReplyDeadlines
-
-if TYPE_CHECKING:
-    from leto.server.log.pending import PendingReply
+from leto.server.log.pending import PendingReply
 
 _ESCAPE_TABLE: Final = {
     **{byte: f"\\x{byte:02x}" for byte in range(256) if not 32 <= byte < 127},  # noqa: PLR2004 - ASCII

@@ -5,14 +5,14 @@ until CONFIG SET enables them.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Final, TypeAlias
+from typing import Final
 
 from leto.kv import Command, subcommand_for
 from leto.kv.errors import wrong_arity
 from leto.resp import OK, ErrorReply, Reply, Request, Verbatim, parse_integer
 from leto.server.keys.slowlog import SlowLog
 
-SubcommandHandler: TypeAlias = Callable[[SlowLog, Request], Reply]
+type SubcommandHandler = Callable[[SlowLog, Request], Reply]
 
 _INVALID_COUNT: Final = ErrorReply("ERR count should be greater than or equal to -1")
 _DOCTOR_ADVICE: Final = (

@@ -15,8 +15,10 @@ Invariant: a node that has caught up has every entry that it, or the member that
 ever shown to a client.
 """
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Final
 
+from leto.raft.types import Index, Micros
 from leto.resp import ErrorReply
 from leto.server.host.turn import Turn
 from leto.server.log.admission import AdmissionControl
@@ -24,11 +26,6 @@ from leto.server.log.batches import WriteBatcher
 from leto.server.log.errors import LOCAL_DISK_FULL
 from leto.server.settings import Limits, OverloadPolicy
 from leto.wire import NO_CLUSTER
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from leto.raft.types import Index, Micros
 
 SHORT_LEADER_WAIT_MAX_US: Final = 4_000_000
 """The longest `-leader-wait` after which applications still get an error reply."""

@@ -14,7 +14,7 @@ Invariants:
 
 from collections import deque
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -24,7 +24,7 @@ from leto.server.program.failures import NotDone
 _LOSSES_OF_A_SUSPECT: Final = 2
 _SLOW_CALLS_MAX: Final = 3  # then the other suspects are refused, since each may cost a leader
 
-AttemptCallback: TypeAlias = Callable[[Reply | NotDone, bool], None]
+type AttemptCallback = Callable[[Reply | NotDone, bool], None]
 """A callback that receives a reply or failure, and whether an earlier attempt may have run."""
 
 

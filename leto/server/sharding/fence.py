@@ -12,18 +12,16 @@ There are two reasons for it:
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.kv.sharding.slots import format_slot_range
+from leto.raft.types import Micros
 from leto.resp import ErrorReply
 from leto.server.addresses import Address
 from leto.server.host.host import Host
 from leto.server.host.timers import Timer
 from leto.server.log.cluster_view import ClusterView
 from leto.server.sharding.gossip import ShardGossip
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 _CONFIRMATION_TIMEOUT_US: Final = 2_000_000
 _CONFIRMATION_POLL_US: Final = 2_000

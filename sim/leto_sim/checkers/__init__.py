@@ -19,7 +19,7 @@ The simulator calls the hooks of `Checkers` as things happen, and the first viol
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Final, Self, TypeAlias, get_args
+from typing import Final, Self, get_args
 
 import attrs
 
@@ -64,14 +64,12 @@ from leto_sim.checkers.observed_node import ObservedNode
 from leto_sim.checkers.recovery import ForcedRecoveryChecker
 from leto_sim.checkers.requests import RequestChecker, RequestEvent
 from leto_sim.checkers.state_machine import DeterminismChecker, StateMachineSafety
+from leto_sim.world.durable_log import DurableState
+from leto_sim.world.time import Clock
+lazy from leto_sim.checkers.log import StatusSummary
+lazy from leto_sim.checkers.memory import ObservedCore
 
-if TYPE_CHECKING:
-    from leto_sim.checkers.log import StatusSummary
-    from leto_sim.checkers.memory import ObservedCore
-    from leto_sim.world.durable_log import DurableState
-    from leto_sim.world.time import Clock
-
-SendListener: TypeAlias = Callable[[ObservedNode, Send], None]
+type SendListener = Callable[[ObservedNode, Send], None]
 # Cached, because looking up an enum member is slower than the comparisons that use it.
 _CANDIDATE: Final = RoleName.CANDIDATE
 _LEADER: Final = RoleName.LEADER

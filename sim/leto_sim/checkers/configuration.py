@@ -11,20 +11,18 @@ Quorum counting is reimplemented here, so that a bug in the code under test cann
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import combinations
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from leto.raft.actions import RoleName, Write
 from leto.raft.configuration import EMPTY_CONFIGURATION, Configuration, MemberRole
+from leto.raft.entries import Entry, SnapshotMark
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId
 from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.durable_log import DurableState, LogImage
-
-if TYPE_CHECKING:
-    from leto.raft.entries import Entry, SnapshotMark
-    from leto_sim.checkers.forced_recovery import ForcedRecovery
-    from leto_sim.checkers.log import CommittedLog
+lazy from leto_sim.checkers.forced_recovery import ForcedRecovery
+lazy from leto_sim.checkers.log import CommittedLog
 
 QUORUMS_INTERSECT: Final = "quorums of successive configurations intersect"
 ONE_CHANGE_AT_A_TIME: Final = "configurations change one at a time"

@@ -3,16 +3,13 @@
 from collections import Counter
 from collections.abc import Mapping
 from enum import Enum
-from typing import TYPE_CHECKING
 
 from leto.raft.actions import RoleName, Send, Write
 from leto.raft.configuration import Configuration
 from leto.raft.messages import InstallSnapshot
+from leto.raft.types import NodeId
 from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.observed_node import ObservedNode
-
-if TYPE_CHECKING:
-    from leto.raft.types import NodeId
 
 _BOTH_LEVELS = ("node", "server")
 _NODE_LEVEL = ("node",)

@@ -4,7 +4,7 @@ Votes are counted from the voters' disks, so a candidate that counts a vote twic
 """
 
 from collections.abc import Set as AbstractSet
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from leto.raft import Config
 from leto.raft.actions import RoleName, Send, Write
@@ -21,19 +21,16 @@ from leto.raft.messages import (
     RequestVoteResponse,
     TimeoutNow,
 )
-from leto.raft.types import BEFORE_LOG
+from leto.raft.types import BEFORE_LOG, EntryId, Micros, NodeId, Term
 from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.log import BOOTSTRAP_ENTRY
 from leto_sim.checkers.memory import core_container_sizes
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
+from leto_sim.world.durable_log import DurableState
 from leto_sim.world.time import format_duration
-
-if TYPE_CHECKING:
-    from leto.raft.types import EntryId, Micros, NodeId, Term
-    from leto_sim.checkers.forced_recovery import ForcedRecovery
-    from leto_sim.checkers.memory import ObservedCore
-    from leto_sim.world.durable_log import DurableState
+lazy from leto_sim.checkers.forced_recovery import ForcedRecovery
+lazy from leto_sim.checkers.memory import ObservedCore
 
 ONE_LEADER: Final = "Election Safety"
 ONE_VOTE: Final = "a node votes once in a term"

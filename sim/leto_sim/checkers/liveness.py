@@ -5,16 +5,14 @@ A run polls `LivenessChecker` while clients are active. Then it stops the client
 """
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.raft import Config
 from leto.raft.configuration import MemberRole
+from leto.raft.types import Micros, Term
+from leto_sim.checkers import Checkers
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.world.time import format_duration
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros, Term
-    from leto_sim.checkers import Checkers
 
 LEADER_IS_STABLE: Final = "a healthy cluster keeps its leader"
 ANSWERS_IN_TIME: Final = "a healthy cluster answers within an election timeout"
@@ -25,7 +23,7 @@ _CHECKED_TIMEOUTS: Final = 20  # election timeouts for which the checks must the
 class LivenessChecker:
     """A checker for a healed cluster. A request may take an election timeout plus `slack_us`."""
 
-    def __init__(self, checkers: "Checkers", config: Config, slack_us: "Micros" = 0) -> None:
+    def __init__(self, checkers: Checkers, config: Config, slack_us: Micros = 0) -> None:
         self._checkers = checkers
         self._election_timeout_us = config.election_timeout_max_us
         self._request_timeout_us = self._election_timeout_us + slack_us

@@ -9,21 +9,18 @@ Invariants:
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, Self, TypeAlias, get_args
+from typing import Final, Self, TypeAlias, get_args
 
-from leto.raft.actions import RoleName, Write
+from leto.raft.actions import RoleName, Send, Write
 from leto.raft.configuration import Configuration
+from leto.raft.entries import Entry, HardState
 from leto.raft.messages import AppendEntriesResponse, InstallSnapshotResponse, Message
 from leto.raft.types import BEFORE_LOG, EntryId, Index, NodeId, Term
 from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
-
-if TYPE_CHECKING:
-    from leto.raft.actions import Send
-    from leto.raft.entries import Entry, HardState
-    from leto_sim.checkers.forced_recovery import ForcedRecovery
-    from leto_sim.world.durable_log import DurableState, LogImage
+from leto_sim.world.durable_log import DurableState, LogImage
+lazy from leto_sim.checkers.forced_recovery import ForcedRecovery
 
 LOG_MATCHING: Final = "Log Matching"
 APPEND_ONLY: Final = "Leader Append-Only"

@@ -4,7 +4,8 @@ A forced recovery starts a new history. Each checker that remembers entries or t
 `on_forced_recovery` hook, which discards what only the lost nodes knew.
 """
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final
 
 from leto.raft.actions import RoleName
 from leto.raft.configuration import Configuration
@@ -14,12 +15,8 @@ from leto_sim.checkers.checker import Checker
 from leto_sim.checkers.forced_recovery import ForcedRecovery
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from leto_sim.checkers.election import ElectionChecker
-    from leto_sim.world.durable_log import DurableState
+from leto_sim.world.durable_log import DurableState
+lazy from leto_sim.checkers.election import ElectionChecker
 
 ONLY_WITHOUT_QUORUM: Final = "a forced recovery succeeds only if the quorum is lost"
 FORCED_AS_ORDERED: Final = "a forced recovery keeps exactly the requested voters"

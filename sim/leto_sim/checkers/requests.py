@@ -4,8 +4,8 @@ A ReadIndex read must be confirmed by a quorum after it was requested (§6.4). W
 correct only by luck, when no newer leader happens to exist.
 """
 
-from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, TypeAlias
 
 import attrs
 
@@ -27,13 +27,9 @@ from leto_sim.checkers.configuration import ConfigurationChecker
 from leto_sim.checkers.observed_node import ObservedNode, node_violation
 from leto_sim.checkers.quorum import has_quorum
 from leto_sim.world.time import format_duration
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from leto_sim.checkers.forced_recovery import ForcedRecovery
-    from leto_sim.checkers.log import CommittedLog
-    from leto_sim.checkers.state_machine import StateMachineSafety
+lazy from leto_sim.checkers.forced_recovery import ForcedRecovery
+lazy from leto_sim.checkers.log import CommittedLog
+lazy from leto_sim.checkers.state_machine import StateMachineSafety
 
 ONE_ANSWER: Final = "each request gets exactly one answer"
 ACKNOWLEDGED_SURVIVES: Final = "acknowledged writes survive"

@@ -31,6 +31,7 @@ from leto_sim.reports.artifacts import (
     with_hash_seed,
 )
 from leto_sim.reports.notices import publish_notices
+lazy from leto_sim.class_check.generation import try_generated_cases
 
 _VARIABLE: Final = "LETO_POINT"
 _LABEL_COLUMNS: Final = 13
@@ -254,8 +255,6 @@ class _Check:
             if only in {None, str(number)}:
                 try_case(calls, (), str(number))
         if len(fixed) < len(self._calls) and not (only or "").isdecimal():
-            from leto_sim.class_check.generation import try_generated_cases  # noqa: PLC0415 - slow
-
             try_generated_cases(
                 self._calls, try_case, call_count=call_count, examples=self._examples, only=only
             )

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from types import FrameType
-from typing import Final, TypeAlias
+from typing import Final
 
 from leto.raft.types import Micros
 from leto_sim.hosts.current import outside
@@ -17,7 +17,7 @@ from leto_sim.hosts.points import Point
 from leto_sim.hosts.threads import PointKind, current_thread
 from leto_sim.world.time import SECOND
 
-Handler: TypeAlias = Callable[[int, None], object] | int | None  # as for `signal.signal`
+type Handler = Callable[[int, None], object] | int | None  # as for `signal.signal`
 _SYSTEM_CALLS: Final = (PointKind.EFFECT, PointKind.CALL)
 _CLEAN_UPS: Final = ("__exit__", "close", "release")
 

@@ -16,7 +16,7 @@ from leto_sim.world.randomness import Draws, exponential_us
 from leto_sim.world.time import MS
 
 Link: TypeAlias = tuple[str, str]  # a directed link: (source name, target name)
-Undo: TypeAlias = Callable[[], None]
+type Undo = Callable[[], None]
 _RETRY_INTERVAL_US: Final = 20 * MS
 
 

@@ -257,7 +257,7 @@ def _draw_right_mask(rng: Random, bounds: PlanBounds, fields: Mapping[str, objec
     return others & rng.randrange(mask_limit) if rng.random() < 0.3 else others  # noqa: PLR2004 - probability
 
 
-FieldGenerator: TypeAlias = Callable[[Random, PlanBounds, Mapping[str, object]], object]
+type FieldGenerator = Callable[[Random, PlanBounds, Mapping[str, object]], object]
 _FIELD_GENERATORS: Final[Mapping[str, FieldGenerator]] = {
     "victim": lambda rng, bounds, _: _draw_victim(rng, bounds),
     "left": _draw_left_mask,

@@ -4,18 +4,17 @@ import inspect
 from annotationlib import Format
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import Any, TypeAlias
 
 import attrs
+lazy import pytest
 
 from leto_sim.hosts.frames import is_installed
 from leto_sim.hosts.isolation.marshalling import SCALAR_TYPES
-
-if TYPE_CHECKING:
-    import pytest
+lazy from leto_sim.programs.examples import allow_fixtures
 
 Request: TypeAlias = "pytest.FixtureRequest | None"
-_FRESH = object()  # stands for a fixture until a run sets it up
+_FRESH = sentinel("_FRESH")  # stands for a fixture until a run sets it up
 
 
 @attrs.frozen
@@ -129,8 +128,6 @@ def as_pytest_test(
                 item.funcargs[name] = _FRESH
                 pending.extend(fixtures[name][-1].argnames)
         if fresh_fixtures and hasattr(item.function, "hypothesis"):
-            from leto_sim.programs.examples import allow_fixtures  # noqa: PLC0415 - it loads slowly
-
             allow_fixtures(item.function)
 
     test.__name__, test.__doc__, test.__module__ = main.__name__, main.__doc__, main.__module__

@@ -5,14 +5,13 @@ import time
 from collections.abc import Callable, Sequence
 from importlib import import_module
 from threading import Event, Thread
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from urllib.parse import urlsplit
+
+lazy import redis
 
 from leto_sim.programs.calls import CallFault, CallTracker
 from leto_sim.programs.proxy import DOWN_S, Proxy, real_now_us
-
-if TYPE_CHECKING:
-    import redis
 
 _RESTART_TIMEOUT_S: Final = 60.0
 

@@ -5,12 +5,13 @@ second with `appendfsync everysec`, and everything without an append-only file.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
 from leto.raft import Config
 from leto.raft.config import KIB
+from leto.raft.types import Micros
 from leto.server import Limits, WriteMode
 from leto.wal import disk_ops
 from leto_sim.checkers import Checkers
@@ -38,9 +39,6 @@ _CONFIG: Final = Config(  # slower than Leto's defaults, so that idle time is ch
     election_timeout_max_us=3_000 * MS,
 )
 _LIMITS: Final = Limits(log_ahead_bytes=8 * KIB)  # less preallocation: the zeros are slow to copy
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 
 class _Run(KeyValueSystem):

@@ -21,6 +21,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final
 
+lazy from hypothesis import configuration, database
+
 from leto_sim.races import landlock
 
 _DEVICES: Final = Path("/dev/full"), Path("/dev/null"), Path("/dev/zero")  # writes change nothing
@@ -67,8 +69,6 @@ def _move_temporary_files(directory: Path) -> None:
 
 def _move_files_of_hypothesis(directory: Path) -> None:
     """Give Hypothesis another directory for its caches, and let it store no example."""
-    from hypothesis import configuration, database  # noqa: PLC0415 - it is optional
-
     with suppress(AttributeError, OSError):  # it then needs seconds to compute these tables again
         tables = configuration.storage_directory("unicode_data").path
         shutil.copytree(tables, directory / tables.name)

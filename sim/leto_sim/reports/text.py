@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import groupby
 from textwrap import wrap
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import attrs
 
@@ -23,9 +23,7 @@ from leto_sim.checkers.machine_state import MachineState
 from leto_sim.reports.legend import explain_notation
 from leto_sim.world.durable_log import LogImage
 from leto_sim.world.result import Evidence, RunResult, TraceLine, Violation
-
-if TYPE_CHECKING:
-    from leto_sim.workloads import HistoryEntry, Workload
+lazy from leto_sim.workloads import HistoryEntry, Workload
 
 COLUMNS = 80
 LISTED_ENTRIES_MAX = 20

@@ -7,13 +7,11 @@ thread and every worker process can read.
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.server.program.session_machine import SessionMachine
 from leto_adapters.runtime.clock import monotonic_us, read_both
-
-if TYPE_CHECKING:
-    from leto.server.server import Server
+lazy from leto.server.server import Server
 
 _UPDATE_INTERVAL_S: Final = 1.0  # as often as the leader pings
 

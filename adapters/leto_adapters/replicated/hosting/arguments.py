@@ -4,7 +4,7 @@ Errors are raised at the call, before the node starts, and spell an option as th
 Problems with the data directory or the cluster are found later.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - reading an annotation would run a lazy import
 
 from collections.abc import Iterator
 from functools import partial

@@ -28,7 +28,7 @@ from leto.replicated.call_format import encode_call
 from leto.replicated.encoding import from_bytes, to_bytes
 
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]
-RowFactory: TypeAlias = Callable[[sqlite3.Cursor, Any], Any]
+type RowFactory = Callable[[sqlite3.Cursor, Any], Any]
 
 COMPARE: Final = "compare"
 VOTE: Final = "vote"

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress, pairwise, repeat
 from operator import itemgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -187,7 +187,7 @@ class _Operation:
         return sorted(self.inputs, key=lambda source: len(source.value))
 
 
-_Combine: TypeAlias = Callable[[_Operation], Iterator[list[Entry]]]
+type _Combine = Callable[[_Operation], Iterator[list[Entry]]]
 """An operation on sorted sets. It yields the unordered result in chunks, one for each step."""
 
 

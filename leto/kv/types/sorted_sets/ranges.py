@@ -35,7 +35,7 @@ command = CommandGroup("sorted-set")
 _RankSelector: TypeAlias = Callable[[SortedSet], range]
 """A function that returns the ascending ranks that a parsed range selects in a sorted set."""
 
-_RangeParser: TypeAlias = Callable[[bytes, bytes], _RankSelector]
+type _RangeParser = Callable[[bytes, bytes], _RankSelector]
 
 
 def _read_rank_range(low: bytes, high: bytes) -> _RankSelector:

@@ -8,6 +8,7 @@ from typing import Annotated, Any, Final, get_args, get_origin, get_type_hints, 
 from uuid import UUID
 
 from hypothesis.strategies import SearchStrategy
+lazy from hypothesis.strategies._internal.types import _global_type_lookup
 
 from leto.replicated import CommandTable
 from leto.replicated.pydantic_support import is_pydantic_model
@@ -85,7 +86,6 @@ def _field_types(cls: Any) -> Mapping[str, Any]:
 
 def _has_own_strategy(annotation: Any) -> bool:
     # Hypothesis has no public way to ask. A test fails if this one changes.
-    from hypothesis.strategies._internal.types import _global_type_lookup  # noqa: PLC0415 - slow
 
     origin = get_origin(annotation) or annotation
     if origin is Annotated:

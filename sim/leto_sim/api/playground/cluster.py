@@ -11,25 +11,23 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from random import Random
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from leto.raft import Config
 from leto_sim.api.playground.narration import explain_change, explain_message, label_entry
 from leto_sim.api.playground.planted_bug import votes_ignore_logs
 from leto_sim.api.playground.terminal import Terminal
 from leto_sim.api.simulated_cluster import SimulatedCluster
+from leto_sim.lincheck.history import Json
 from leto_sim.nemesis.operator import MEMBERS_MAX
 from leto_sim.reports.text import NodeSummary
+from leto_sim.reports.view.recording import MessageFlight, Recording
 from leto_sim.systems.servers.clients.redis_client import ClientBehaviour
 from leto_sim.systems.servers.clients.workloads import RedisWorkload
 from leto_sim.systems.servers.scenario import ServerScenario
 from leto_sim.world.result import RunResult, SimulationFailed
 from leto_sim.world.time import MS, SECOND
-
-if TYPE_CHECKING:
-    from leto_sim.lincheck.history import Json
-    from leto_sim.reports.view.recording import MessageFlight, Recording
-    from leto_sim.systems.servers.cluster import ServerCluster
+lazy from leto_sim.systems.servers.cluster import ServerCluster
 
 _CONFIG: Final = Config(  # slow elections to watch, and a short log to force snapshots
     heartbeat_interval_us=250 * MS,

@@ -23,7 +23,7 @@ _Change: TypeAlias = Callable[[Any], Any]  # gets the test's value, and returns 
 _SEQUENCES: Final = (list, deque)
 _MAPPINGS: Final = (dict, defaultdict, OrderedDict, Counter)
 TRACKED_TYPES: Final = frozenset({*_SEQUENCES, *_MAPPINGS, set, *SCALAR_TYPES})
-_MISSING: Final = object()
+_MISSING: Final = sentinel("_MISSING")
 
 
 class MirroredVariable:

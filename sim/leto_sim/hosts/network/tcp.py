@@ -5,8 +5,9 @@ import socket
 from collections import deque
 from collections.abc import Sequence
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from leto.raft.types import Micros
 from leto.server import world
 from leto_sim.hosts.errors import os_error
 from leto_sim.hosts.network.base import (
@@ -27,11 +28,8 @@ from leto_sim.hosts.network.base import (
 )
 from leto_sim.hosts.points import SEND
 from leto_sim.hosts.threads import PointKind, current_thread
+from leto_sim.systems.servers.network import ConnectionEnd
 from leto_sim.world.time import MS, SECOND
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
-    from leto_sim.systems.servers.network import ConnectionEnd
 
 _LOOPBACK_SUFFIX: Final = "/lo"  # appended to a host's address, it names its loopback interface
 _FIN: Final = b"\0"

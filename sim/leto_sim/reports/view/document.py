@@ -25,14 +25,12 @@ import json
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.resources import files
-from typing import TYPE_CHECKING, Final, Protocol, cast
+from typing import Final, Protocol, cast
 
 from leto_sim.reports.text import ClientOperation
 from leto_sim.reports.view.recording import Recording
 from leto_sim.world.result import Evidence, RunResult
-
-if TYPE_CHECKING:
-    from leto_sim.lincheck.history import Json
+lazy from leto_sim.lincheck.history import Json
 
 _WORLD_COLUMN: Final = -1
 _CLIENT_COLUMN: Final = -2

@@ -4,8 +4,8 @@ A trap is a fault that waits for a node to send a certain type of message.
 """
 
 import zlib
+from collections.abc import Callable, Sequence
 from itertools import count
-from typing import TYPE_CHECKING
 
 import attrs
 
@@ -26,9 +26,6 @@ from leto_sim.systems.cores.scenario import Scenario
 from leto_sim.world.durable_log import DurableState
 from leto_sim.world.randomness import stream
 from leto_sim.world.time import Scheduler
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
 
 _LEADER = RoleName.LEADER  # an alias, to avoid an enum lookup on a hot path
 _NODE_ID_BITS = 64

@@ -19,7 +19,7 @@ from leto_sim.world.randomness import DRAW_RANGE, Draws, Roll, exponential_us
 from leto_sim.world.time import SECOND, Scheduler
 
 Link: TypeAlias = tuple[NodeId, NodeId]  # (source, target)
-Deliver: TypeAlias = Callable[[NodeId, NodeId, Message], None]  # (source, target, message)
+type Deliver = Callable[[NodeId, NodeId, Message], None]  # (source, target, message)
 _HEADER_BYTES: Final = 50  # about the size of a heartbeat
 
 

@@ -41,7 +41,7 @@ _ROUNDS_AFTER_REMOVAL: Final = 10  # a removed node keeps running, and may be di
 
 Changes: TypeAlias = tuple[ConfigurationChange, ...]
 """Changes to make atomically. Changing more than one voter needs joint consensus (§4.3)."""
-VictimResolver: TypeAlias = Callable[[Victim], CoreHost | None]
+type VictimResolver = Callable[[Victim], CoreHost | None]
 
 
 class NodeOperator(Operator[CoreHost]):

@@ -1,17 +1,15 @@
 """A client that writes at a steady pace, and fails the run if its writes stop for too long."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from leto.raft.actions import Committed, Outcome
 from leto.raft.events import CommandsProposed, Proposal
+from leto.raft.types import Micros
 from leto_sim.runs.clients import ClientGroup
 from leto_sim.systems.cores.system import CoreSystem
 from leto_sim.workloads import Propose
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, format_duration
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 NO_OUTAGE: Final = "a healthy quorum never stops writes for an election timeout"
 WRITE_INTERVAL_US: Final = 100 * MS

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from re import DOTALL
 from re import compile as pattern
-from typing import Final, TypeAlias
+from typing import Final
 
 import attrs
 
@@ -56,7 +56,7 @@ class ClientRequest:
     is_last: bool = False  # the client disconnects after sending it
 
 
-RequestSupplier: TypeAlias = Callable[
+type RequestSupplier = Callable[
     [], Sequence[ClientRequest]
 ]  # returns the next pipeline, which is empty if there is nothing to send now
 

@@ -5,14 +5,12 @@ has read its log, even if it still loads its snapshot. The other shards ask only
 so they may miss a shard that answers for just a moment.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from leto.raft.types import Micros
 from leto_sim.systems.servers.disaster_walk.datacenter import Datacenter
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, SECOND
-
-if TYPE_CHECKING:
-    from leto.raft.types import Micros
 
 ANSWERING_SHARD_STAYS: Final = "a backup replaces a shard only after ten seconds of silence"
 _SILENCE_US: Final = 10 * SECOND

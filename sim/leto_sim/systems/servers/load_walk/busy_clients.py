@@ -30,7 +30,7 @@ Latencies: TypeAlias = defaultdict[tuple[str, Access], list[Micros]]
 """The durations of the successful requests, by their node's name and their kind."""
 
 _OnDone: TypeAlias = Callable[[bool], None]  # called with whether the request has succeeded
-_Send: TypeAlias = Callable[[Access, _OnDone], None]
+type _Send = Callable[[Access, _OnDone], None]
 _CLIENTS_OF_NODE: Final = (Access.WRITE, Access.WRITE, Access.READ)
 
 

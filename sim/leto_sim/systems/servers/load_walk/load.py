@@ -13,7 +13,7 @@ Invariants:
 
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 
@@ -28,13 +28,11 @@ from leto_sim.systems.servers.load_walk.limits import LARGE_KEY, STEP_US, WORK_P
 from leto_sim.systems.servers.model.client import ModelClient, outcome_of
 from leto_sim.systems.servers.model.clients import ModelClients
 from leto_sim.systems.servers.model.operations import ModelOperation, Wrapping
+from leto_sim.systems.servers.observer import ServerIncarnation
 from leto_sim.world.exemptions import Exemption
 from leto_sim.world.randomness import stream
 from leto_sim.world.result import PropertyViolated
 from leto_sim.world.time import MS, format_duration
-
-if TYPE_CHECKING:
-    from leto_sim.systems.servers.observer import ServerIncarnation
 
 GETS_REAL_RESULT: Final = "a healthy cluster answers every request with its real result"
 OVERLOAD_REJECTS_CLEANLY: Final = "an overloaded node executes only what it can answer in time"
