@@ -3,6 +3,7 @@ import stat
 
 import pytest
 
+from leto_adapters.stored_files import atomic
 from leto_adapters.stored_files.atomic import atomic_write, replace_file
 
 
@@ -24,3 +25,17 @@ def test_a_failed_write_leaves_only_the_old_file(tmp_path):
         raise OSError(28, "No space left on device")
 
     assert {"file": b"old"} == {path.name: path.read_bytes() for path in tmp_path.iterdir()}
+
+
+def test_a_large_file_is_synced_in_pieces(tmp_path, monkeypatch):
+    synced_sizes = []
+    monkeypatch.setattr(atomic, "_BYTES_PER_SYNC", 100)
+    monkeypatch.setattr(
+        atomic, "sync_descriptor", lambda file, **_: synced_sizes.append(os.fstat(file).st_size)
+    )
+
+    with atomic.atomic_write(tmp_path / "backup") as (file, _):
+        for _ in range(5):
+            file.write(bytes(50))
+
+    assert [100, 200, 250] == synced_sizes
