@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from leto.replicated.commands import Command
 from leto.replicated.heaps import is_installed, is_library
-from leto.replicated.side_effects import ELEMENTS_MAX, walk_code_objects
+from leto.replicated.side_effects import ELEMENTS_MAX, resolve_import, walk_code_objects
 
 _METHODS: Final = (
     *("get", "setdefault", "values", "items", "copy", "pop", "popitem"),
@@ -99,16 +99,19 @@ def _values_used_by(function: FunctionType, machine_class: type) -> list[object]
 
     An attribute may be of a module or object that the function names, or of any class beside it.
     """
-    codes, variables = walk_code_objects(function.__code__), function.__globals__.copy()
+    codes, variables = walk_code_objects(function.__code__), function.__globals__
     names = dict.fromkeys(name for code in codes for name in code.co_names)
     values: list[Any] = [function.__defaults__, function.__kwdefaults__]
-    values += [variables.get(name, sys.modules.get(name)) for name in names]
+    values += [
+        resolve_import(variables, name) if name in variables else sys.modules.get(name)
+        for name in names
+    ]
     for value in values:  # grows meanwhile
         if type(value) is ModuleType and not is_library(value.__name__):
             found = [vars(value).get(name) for name in names]
             values += [each for each in found if not any(map(is_, values, repeat(each)))]
     named = [value if issubclass(type(value), type) else type(value) for value in values]
-    others = [value for value in variables.values() if issubclass(type(value), type)]
+    others = [value for value in variables.copy().values() if issubclass(type(value), type)]
     values += _attributes_of(named, ["__init__", "__call__", *names])
     return values + _attributes_of([machine_class, *others], names)
 
