@@ -26,7 +26,7 @@ _KILL = "killed leader"
 
 @attrs.frozen
 class Phase:
-    """What the hosts went through. `pause_s` excludes the garbage collector."""
+    """The measurements of one phase. `pause_s` excludes the garbage collector."""
 
     collection: str
     name: str

@@ -44,7 +44,7 @@ class Shop(Machine):
 
 
 class SortedShop(Shop):
-    """The same object with sorted orders."""
+    """A shop that keeps its orders in a `SortedDict`."""
 
     orders: SortedDict[UUID, Order]
 
