@@ -47,6 +47,10 @@ def file_of(minor):
 def examples(minor):
     """Return the messages that a node of this minor version stores."""
     batch = {"term": 3, "incarnation": 5, "batch_id": 6, "acl_fingerprint": 7}
+    shared_lease = [
+        messages.ReadIndex(term=3, read_id=4, wants_share=True),
+        messages.ReadIndexResponse(term=3, read_id=4, index=9, share_us=5),
+    ]
     return [
         Hello(
             cluster_id=0xC1,
@@ -98,6 +102,7 @@ def examples(minor):
         messages.ReadIndex(term=3, read_id=4),
         messages.ReadIndexResponse(term=3, read_id=4, index=9),
         messages.ReadIndexResponse(term=3, read_id=4, index=None),
+        *(shared_lease if minor >= 8 else ()),
     ]
 
 
