@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -249,19 +250,26 @@ def test_a_lost_shard(new_site):
 @pytest.mark.parametrize(
     "release", [None, PREVIOUS_RELEASE], ids=["this release", "the previous one"]
 )
-def test_a_lost_shard_whose_survivors_have_just_restarted(new_site, monkeypatch, release):
-    site = new_site(["a1", "a2"], ["b1"])
-    keys = list(site.writer.acknowledged)
-    assert wait_until(lambda: any((site.root / "archive").glob("b1-*/*.backup")), TIMEOUT_S)
-    site.writer.wait_for(100)
-    survivors = [site.nodes["a1"], site.nodes["a2"]]
-    checkout = release and unpack(release, site.root / "earlier")
+def test_a_lost_shard_whose_survivors_have_just_restarted(new_site, tmp_path, monkeypatch, release):
+    checkout = release and unpack(release, tmp_path / "earlier")
 
-    def restart_survivors():
+    @contextmanager
+    def code_of_release():
         with monkeypatch.context() as patch:
             if checkout:
                 patch.setenv("PYTHONSAFEPATH", "1")
                 patch.setenv("PYTHONPATH", f"{checkout}:{checkout}/adapters")
+            yield
+
+    with code_of_release():  # so that the cluster has that release's command level
+        site = new_site(["a1", "a2"], ["b1"])
+    keys = list(site.writer.acknowledged)
+    assert wait_until(lambda: any((site.root / "archive").glob("b1-*/*.backup")), TIMEOUT_S)
+    site.writer.wait_for(100)
+    survivors = [site.nodes["a1"], site.nodes["a2"]]
+
+    def restart_survivors():
+        with code_of_release():
             for node in survivors:
                 node.kill()
             for node in survivors:
