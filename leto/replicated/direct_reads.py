@@ -1,97 +1,121 @@
-"""The search for *direct reads*: calls such as `dict.get(field, key)`, which bypass a subclass.
+"""The search for *direct reads*, which get the elements of a collection without its methods.
 
-A draft copies an inner collection when a command reads it. A direct read gets the machine's own
-instead, and a change to that would be lost. So if a command can reach a direct read, the draft
-copies all elements of each field that escapes. That takes linear time, but such code is rare.
+`dict.get(field, key)` is one, and so is the way in which pydantic's C code reads a list. A draft
+copies an element when a command reads it. A direct read gets the machine's own instead, and a
+change to that would be lost. So if a command may read directly, the draft copies all elements of
+each collection that escapes and is not confined; see `data_flow`. That takes linear time.
 
-The search follows the names in the bytecode of the program's own functions. It cannot follow a name
-that the program computes. Nor does it follow the names in an installed library: a large one has a
-direct read somewhere, so every command that calls any `get` would take linear time.
+The search follows the names in the bytecode of the program's own functions.
+
+Invariants:
+    1. Code that the search cannot examine counts as a direct read: that of an installed library,
+       and a function whose name is computed.
 """
 
-import dis
+import operator
 import sys
 from collections.abc import Iterable
-from functools import lru_cache
 from gc import get_referents
 from itertools import pairwise, repeat
-from operator import is_
 from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
+from leto.replicated.bytecode import bytecode_of
 from leto.replicated.commands import Command
 from leto.replicated.heaps import is_installed, is_library
+from leto.replicated.mutable_parts import ATOMIC_TYPES
 from leto.replicated.side_effects import ELEMENTS_MAX, resolve_import, walk_code_objects
 
 _METHODS: Final = (
     *("get", "setdefault", "values", "items", "copy", "pop", "popitem"),
-    *("__getitem__", "__iter__", "__reversed__"),
+    *("__getitem__", "__iter__", "__reversed__", "__add__", "__mul__", "__or__"),
 )
-_DESCRIPTORS: Final = frozenset(
-    id(vars(cls)[name]) for cls in (dict, list) for name in _METHODS if name in vars(cls)
+_DIRECT_READERS: Final = frozenset(
+    [id(vars(cls)[name]) for cls in (dict, list) for name in _METHODS if name in vars(cls)]
+    + [id(operator.concat)]
 )
+_COMPUTED_NAMES: Final = frozenset(
+    ["getattr", "globals", "vars", "eval", "exec", "__import__", "import_module", "modules"]
+)
+_EXAMINED_LIBRARIES: Final = ("attr", "attrs", "sortedcontainers")  # which use only the methods
 _CONTAINERS: Final = (dict, frozendict, list, tuple)
 _WRAPPERS: Final = (CellType, classmethod, property)  # besides those that can be called
 
 
-def has_direct_read(code: CodeType) -> bool:
-    """Return whether code has a direct read of any other object than its own `self`."""
-    return ("dict" in code.co_names or "list" in code.co_names) and _has_direct_read(code)
-
-
-@lru_cache(maxsize=1_000)
-def _has_direct_read(code: CodeType) -> bool:
-    for each in walk_code_objects(code):
-        steps = list(dis.get_instructions(each))
-        for at, (first, second) in enumerate(pairwise(steps)):
-            is_method = (first.opname, second.opname) == ("LOAD_GLOBAL", "LOAD_ATTR")
-            is_read = is_method and first.argval in ("dict", "list") and second.argval in _METHODS
-            if is_read and not _loads_self(steps[at + 2], steps[min(at + 3, len(steps) - 1)]):
-                return True
-    return False
-
-
-def _loads_self(step: dis.Instruction, following: dis.Instruction) -> bool:
-    """Return whether an argument is `self`, as in a subclass of `dict`, which is never a field."""
-    if not step.opname.startswith("LOAD_FAST"):
-        return False
-    if isinstance(step.argval, tuple):  # it loads two variables
-        return bool(step.argval[0] == "self")
-    return step.argval == "self" and following.opname != "LOAD_ATTR"
-
-
-def reaches_direct_read(function: object, machine_class: type) -> bool:
-    """Return whether a method of a class, or any function that it may call, has a direct read."""
+def may_read_directly(function: object, machine_class: type) -> bool:
+    """Return whether a method of a class, or any function that it may call, may read directly."""
     seen: dict[int, object] = {}  # the values keep their identities valid
     own_packages = {str(cls.__module__).partition(".")[0] for cls in machine_class.__mro__}
     pending = [function]
     for value in pending:  # grows meanwhile
-        if id(value) in _DESCRIPTORS:
-            return True
-        if id(value) in seen:
+        if id(value) in seen or type(value) in ATOMIC_TYPES:
             continue
         seen[id(value)] = value
+        if id(value) in _DIRECT_READERS or _is_foreign(value, own_packages):
+            return True
         if type(value) is not FunctionType:
             pending += _parts_of(value)
             continue
         pending.append(value.__closure__)  # that of a decorator has the program's function
-        if not is_library(package := str(value.__globals__.get("__name__")).partition(".")[0]):
-            if has_direct_read(value.__code__):
+        if not _is_examined(str(value.__globals__.get("__name__"))):
+            if any(map(_has_direct_read, walk_code_objects(value.__code__))):
                 return True
-            if package in own_packages or not is_installed(value.__globals__):
-                pending += _values_used_by(value, machine_class)
+            pending += _values_used_by(value, machine_class)
+    return False
+
+
+def _is_examined(module_name: str) -> bool:
+    return is_library(module_name) or module_name.partition(".")[0] in _EXAMINED_LIBRARIES
+
+
+def _is_foreign(value: Any, own_packages: set[str]) -> bool:  # noqa: ANN401 - anything
+    """Return whether a module, class, function or instance has code of an installed library."""
+    cls = value if issubclass(type(value), type) else type(value)
+    names = [str(base.__module__) for base in cls.__mro__]
+    namespaces = [getattr(sys.modules.get(name), "__dict__", {}) for name in names]
+    if type(value) is FunctionType:
+        namespaces.append(value.__globals__)
+    elif type(value) is ModuleType:
+        namespaces.append(vars(value))
+    elif callable(value) and not any(map(is_installed, namespaces)):  # such as a function in C
+        name = str(getattr(value, "__module__", None))
+        namespaces.append(getattr(sys.modules.get(name), "__dict__", {}))
+    installed = [str(each.get("__name__")) for each in namespaces if is_installed(each)]
+    return any(
+        name.partition(".")[0] not in own_packages and not _is_examined(name) for name in installed
+    )
+
+
+def _has_direct_read(code: CodeType) -> bool:
+    """Return whether code names a method as in `dict.get`, or calls what it has computed."""
+    if not _COMPUTED_NAMES.isdisjoint(code.co_names):
+        return True
+    steps = bytecode_of(code).steps
+    for at, (first, second) in enumerate(pairwise(steps)):
+        if second.name == "PUSH_NULL" and first.name in ("LOAD_FAST", "[]", "CALL", "CALL_KW"):
+            return True
+        is_class = first.name == "LOAD_GLOBAL" and first.argument in ("dict", "list")
+        if is_class and second.argument in _METHODS:
+            # A subclass of `dict` or `list`, which is never a field, passes `self`.
+            receiver, following = (*steps[at + 2 : at + 4], second)[:2]
+            if receiver.argument != "self" or following.name == "LOAD_ATTR":
+                return True
+        if first.name == "IMPORT_NAME" and first.argument not in sys.modules:
+            return True
     return False
 
 
 def _parts_of(value: Any) -> list[object]:  # noqa: ANN401 - anything
-    """Return what a table or a wrapper of functions holds, such as a `partial`."""
+    """Return what a table, a wrapper of functions such as `partial`, or an instance holds."""
     cls = type(value)
     if cls in _CONTAINERS:
         return get_referents(value) if len(value) <= ELEMENTS_MAX else []
     if cls is Command:
         return [value.function]
-    is_wrapper = cls in _WRAPPERS or (callable(value) and not issubclass(cls, type))
-    return get_referents(value) if is_wrapper else []
+    if issubclass(cls, (type, ModuleType)):
+        return []
+    is_wrapper = cls in _WRAPPERS or callable(value)
+    return get_referents(value) if is_wrapper or not is_library(str(cls.__module__)) else []
 
 
 def _values_used_by(function: FunctionType, machine_class: type) -> list[object]:
@@ -107,9 +131,9 @@ def _values_used_by(function: FunctionType, machine_class: type) -> list[object]
         for name in names
     ]
     for value in values:  # grows meanwhile
-        if type(value) is ModuleType and not is_library(value.__name__):
+        if type(value) is ModuleType:
             found = [vars(value).get(name) for name in names]
-            values += [each for each in found if not any(map(is_, values, repeat(each)))]
+            values += [each for each in found if not any(map(operator.is_, values, repeat(each)))]
     named = [value if issubclass(type(value), type) else type(value) for value in values]
     others = [value for value in variables.copy().values() if issubclass(type(value), type)]
     values += _attributes_of(named, ["__init__", "__call__", *names])
