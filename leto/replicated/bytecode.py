@@ -13,6 +13,11 @@ _PAIRS: Final = {
     "STORE_FAST_LOAD_FAST": (-1, 1),
     "STORE_FAST_STORE_FAST": (-1, -1),
 }  # instructions that load or store two variables
+_SYNONYMS: Final = {
+    "LOAD_FAST_BORROW": "LOAD_FAST",
+    "LOAD_FAST_CHECK": "LOAD_FAST",
+    "LOAD_FROM_DICT_OR_DEREF": "LOAD_DEREF",  # in the body of a class
+}
 _VARIABLE_LOADS: Final = ("LOAD_GLOBAL", "LOAD_FAST", "LOAD_DEREF")
 _CONSTANT_LOADS: Final = ("LOAD_CONST", "LOAD_SMALL_INT", "LOAD_COMMON_CONSTANT", "PUSH_NULL")
 _WITHOUT_INPUT: Final = (*_VARIABLE_LOADS, *_CONSTANT_LOADS, "JUMP_", "NOP", "NOT_TAKEN")
@@ -53,7 +58,7 @@ class Step(NamedTuple):
 class Callee(NamedTuple):
     """A function that is written as a variable and its attributes, such as `heapq.heappush`.
 
-    `variable` is None if the attributes are those of another expression.
+    `variable` may also be `super()`. It is None if the attributes are those of another expression.
     """
 
     variable: str | None
@@ -108,7 +113,7 @@ class Bytecode:
         return {
             position: self._callee_before(at)
             for at, step in enumerate(self.steps)
-            if step.name in ("method", "special method", "PUSH_NULL")
+            if step.name in ("method", "special method", "super method", "PUSH_NULL")
             for position, _ in self.uses_of(at)
         }
 
@@ -117,6 +122,8 @@ class Bytecode:
         for step in reversed(self.steps[: end + 1]):
             if step.name in _VARIABLE_LOADS:
                 return Callee(step.argument, step.name == "LOAD_GLOBAL", attributes)
+            if step.name == "super method":
+                return Callee("super()", is_global=False, attributes=(step.argument,))
             if step.name in ("method", "special method", "LOAD_ATTR"):
                 attributes = (step.argument, *attributes)
             elif step.name != "PUSH_NULL":
@@ -153,8 +160,8 @@ def _split(instruction: dis.Instruction) -> list[tuple[str, Any, int]]:
         return [(name, argument, 1), ("PUSH_NULL", None, 1)]
     if (name, growth) == ("LOAD_ATTR", 1):
         name = "special method" if argument.startswith("__") else "method"
-    elif name in ("LOAD_FAST_BORROW", "LOAD_FAST_CHECK"):
-        name = "LOAD_FAST"
+    elif name == "LOAD_SUPER_ATTR" and (instruction.arg or 0) & 0b11 == 1:  # `super().name(...)`
+        name = "super method"
     elif name == "BINARY_OP":
         name = instruction.argrepr
-    return [(name, argument, growth)]
+    return [(_SYNONYMS.get(name, name), argument, growth)]

@@ -38,12 +38,18 @@ class CopyingDict[K, V](SharedDict[K, V]):
 class _ReversibleValues[V](ValuesView[V]):
     _mapping: dict[Any, V]
 
+    def __iter__(self) -> Iterator[V]:  # the inherited one would hide its caller from `data_flow`
+        return (self._mapping[key] for key in self._mapping)
+
     def __reversed__(self) -> Iterator[V]:
         return (self._mapping[key] for key in reversed(self._mapping))
 
 
 class _ReversibleItems[K, V](ItemsView[K, V]):
     _mapping: dict[K, V]
+
+    def __iter__(self) -> Iterator[tuple[K, V]]:
+        return ((key, self._mapping[key]) for key in self._mapping)
 
     def __reversed__(self) -> Iterator[tuple[K, V]]:
         return ((key, self._mapping[key]) for key in reversed(self._mapping))

@@ -1,14 +1,21 @@
 """C code that reads a field directly gets copies of its elements, and other uses copy none."""
 
+import gc
+import sys
 import textwrap
+import weakref
+from types import ModuleType
 
 import pytest
 
+from leto.levels import EXACT_EFFECTS_LEVEL
+from leto.replicated import direct_reads
 from leto.replicated.effects.journal import Journal
-from tests.support.programs import EffectsLog, load
+from tests.support.programs import EffectsLog, call, load, started
 
 PROGRAM = """
 import bisect, functools, itertools, operator, random
+from leto_adapters.replicated import ReplicatedDict
 class Order(BaseModel, frozen=True):
     notes: list[int] = []
 class Page(BaseModel):
@@ -22,7 +29,16 @@ def note_later(x, n): return note(note_later(x, n - 1)) if n else x
 def look(x, *, other=()): return len(x) + len(other)
 def produce(x): yield x
 cached = functools.cache(lambda app: app.x)
-class App(Machine):
+class Inner(Machine):
+    def look(self, x): return len(x)
+    def note(self, x): note(x)
+class Base(Machine):
+    def count(self, x): return len(x)
+    def mark(self, x): note(x)
+    def pick(self): return self.x
+class App(Base):
+    inner: Inner
+    shelves: ReplicatedDict[int, list[Order]]
     x: list[Order] = [Order(), Order()]
     y: list[Order] = [Order()]
     groups: dict[int, list[Order]] = {0: [Order()]}
@@ -34,6 +50,18 @@ class App(Machine):
     @staticmethod
     def size(x): return len(x)
     def note(self, x): note(x)
+    def count(self, x): return super().count(x)
+    def mark(self, x): super().mark(x)
+    def pick(self): return super().pick()
+    def items(self): return zip(self.groups.values(), self.groups)
+    def deep(self, n):
+        x = self.deep(n - 1) if n else self.x
+        if n %% 2: return x
+        return x
+    @functools.cache
+    def remembered(self): return self.x
+    @command
+    def reset(self): self.x = [Order(), Order()]
     @command
     def keep(self): cached(self)
     @command
@@ -42,8 +70,12 @@ class App(Machine):
 """
 
 
+def app_with(body):
+    return load(PROGRAM % textwrap.indent(body, " " * 8))["App"]
+
+
 def log_of(body):
-    app = load(PROGRAM % textwrap.indent(body, " " * 8))["App"]
+    app = app_with(body)
     return EffectsLog(app(), app())
 
 
@@ -92,6 +124,23 @@ def log_of(body):
         "for _, group in self.groups.items(): note(group)",
         "note(list(self.groups.values())[0])",
         "_, level = self.book.peekitem(0); note(level)",
+        "note(self.book.values()[0])",
+        "note(next(iter(self.book.values()), None))",
+        "[note(group) for group in self.groups.values()]",
+        "for pair in self.groups.items(): note(pair[1])",
+        "for pair in self.groups.values() if n else self.groups.items(): note(pair[1])",
+        "for pair in enumerate(self.groups.values()): note(pair[1])",
+        "for group, _ in self.items(): note(group)",
+        "x = self.x; note((lambda: (x, 1))()[0])",
+        "x = self.x\nclass Report: note(x)",
+        "def use(x): note(x)\nuse(self.x)",
+        "def use(x): return x\nnote(use(self.x))",
+        "def use(x): len(x)\nif not n: use = note\nuse(self.x)",
+        "use = note if not n else lambda x: len(x); use(self.x)",
+        "self.inner.note(self.x)",
+        "self.mark(self.x)",
+        "note(self.pick())",
+        "len(self.remembered()); note(self.remembered())",
     ],
 )
 def test_a_change_to_an_element_that_c_code_has_read_is_stored(body):
@@ -124,6 +173,13 @@ def test_a_change_to_an_element_that_c_code_has_read_is_stored(body):
         "[*itertools.islice(self.x, 1)]; next(reversed(self.x)); next(key for key in self.groups)",
         "x = self.x; bisect.bisect(x, 0, key=lambda order: len(x))",
         "price, level = self.book.peekitem(0); level.append(Order(notes=[price]))",
+        "self.book.values()[0].pop(); len(next(iter(self.book.values()), None))",
+        "for price, level in reversed(self.book.items()): level.pop(0); break",
+        "for group in self.groups.values(): group.pop()",
+        "[key for key, group in self.groups.items() if group]",
+        "def size(x): return len(x) + n\nsize(self.x)",
+        "self.count(self.x); self.pick().pop(); self.inner.look(self.x); App.size(self.x)",
+        "self.deep(400).pop()",
     ],
 )
 def test_the_usual_uses_of_a_field_copy_no_other_elements(monkeypatch, body):
@@ -148,3 +204,141 @@ class App(Machine):
     monkeypatch.delattr(Journal, "_check_out_all")
 
     assert log.call("run") is None
+
+
+@pytest.mark.plain
+def test_the_lists_of_a_replicated_dict_are_used_without_copies_of_other_elements(monkeypatch):
+    body = "self.shelves[0].append(Order())\nfor _, shelf in self.shelves.items(): shelf.pop(0)"
+    log = log_of(body)
+    log.call("shelves.set", 0, [])
+    monkeypatch.delattr(Journal, "_check_out_all")
+
+    assert log.call("run") is None
+
+
+@pytest.mark.plain
+def test_a_field_that_a_log_of_calls_has_assigned_copies_no_other_elements(monkeypatch):
+    app = app_with("self.x.append(Order())")
+    call(started(app(), EXACT_EFFECTS_LEVEL), "reset")
+    log = EffectsLog(app())
+    monkeypatch.delattr(Journal, "_check_out_all")
+
+    assert log.call("run") is None
+
+
+def test_the_analysis_does_not_keep_a_class_alive():
+    app = app_with("Order(); x = self.x")
+    subclass = type("Subclass", (app,), {})
+    EffectsLog(subclass()).call("run")
+    reference = weakref.ref(subclass)
+
+    subclass = type("Subclass", (app,), {})  # Leto knows the latest class of each module
+    EffectsLog(subclass()).call("run")
+    gc.collect()
+
+    assert reference() is None
+
+
+MODELS = """
+import pydantic
+@record
+class Order:
+    notes: list[int] = field(default_factory=list)
+class Page(BaseModel):
+    orders: list[Order]
+@pydantic.dataclasses.dataclass(frozen=True)
+class Sheet:
+    orders: list[Order] = field(default_factory=list)
+    def refill(self, x): return self.__class__(x)
+@record
+class Style:
+    def layout(self, x): return Page(orders=x)
+class Pager:
+    def paginate(self, x): return Page(orders=x)
+class Batch:
+    def __init__(self, x): self.x = x
+    def __enter__(self): return Page(orders=self.x)
+    def __exit__(self, *_): pass
+class Shelf(Machine):
+    def __getitem__(self, x): return Page(orders=x)
+def make_pager(): return Pager()
+"""
+APP = """
+del BaseModel
+models = __import__(%r)
+class App(Machine):
+    x: list[models.Order]
+    sheet: models.Sheet = models.Sheet()
+    shelf: %s
+    @command
+    def add(self): self.x.append(models.Order())
+    @command
+    def run(self, style: models.Style): %s
+"""
+
+
+def notes_after(body, shelf="int"):
+    """Return the notes of each node's order, in a program whose models have their own module."""
+    models = load(MODELS)
+    app = load(APP % (models["__name__"], shelf, body))["App"]
+    log = EffectsLog(app(), app())
+    log.call("add")
+    log.call("run", models["Style"]())
+    return [node.machine.x[0].notes for node in log.nodes]
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "style.layout(self.x).orders[0].notes.append(1)",
+        "self.sheet.refill(self.x).orders[0].notes.append(1)",
+        "dataclasses.replace(self.sheet, orders=self.x).orders[0].notes.append(1)",
+        "models.make_pager().paginate(self.x).orders[0].notes.append(1)",
+        "\n        with models.Batch(self.x) as page: page.orders[0].notes.append(1)",
+    ],
+)
+def test_a_direct_read_in_a_class_of_another_module_is_found(body):
+    assert notes_after(body) == [[1], [1]]
+
+
+def test_a_direct_read_in_a_special_method_of_a_nested_machine_is_found():
+    body = "self.shelf[self.x].orders[0].notes.append(1)"
+
+    assert notes_after(body, shelf="models.Shelf") == [[1], [1]]
+
+
+def test_pydantic_is_recognized_outside_of_site_packages(monkeypatch):
+    monkeypatch.setattr(direct_reads, "is_installed", lambda _: False)
+
+    assert notes_after("models.Page(orders=self.x).orders[0].notes.append(1)") == [[1], [1]]
+
+
+def may_read_directly(source):
+    return direct_reads.may_read_directly(load(f"del BaseModel\n{source}")["run"], object, [])
+
+
+def test_a_lazy_import_in_another_module_counts_as_a_direct_read(monkeypatch):
+    monkeypatch.setitem(sys.modules, "helpers", ModuleType("helpers"))
+    monkeypatch.setitem(sys.modules, "heapq", sys.modules["heapq"])  # a lazy import replaces it
+    exec("lazy from not_imported_yet import Page", vars(sys.modules["helpers"]))
+
+    assert may_read_directly("import helpers\ndef run(x): helpers.Page(orders=x)")
+
+
+@pytest.mark.parametrize(
+    "definition",
+    ["@record\nclass Job:", "@attrs.frozen\nclass Job:", "class Job(NamedTuple):"],
+)
+def test_building_a_record_without_pydantic_is_no_direct_read(definition):
+    assert not may_read_directly(f"{definition} name: str\ndef run(): Job('a')")
+
+
+def test_the_search_runs_no_code_of_a_lazy_proxy():
+    source = """
+class Proxy:
+    def __call__(self): pass
+    def __getattribute__(self, name): raise RuntimeError("not configured")
+settings = Proxy()
+def run(): settings.size
+"""
+    assert not may_read_directly(source)
