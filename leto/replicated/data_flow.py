@@ -31,6 +31,7 @@ _NEXT: Final = Callee("next", is_global=True, attributes=())
 _ITERATORS: Final = [_NEXT._replace(variable=name) for name in ("iter", "reversed")]
 _PREPARATIONS: Final = ("GET_ITER", "LOAD_FAST_AND_CLEAR", "SWAP", "LOAD_COMMON_CONSTANT")
 _CACHING_WRAPPER: Final = type(cache(len))
+_IN_DICT: Final = -1  # in place of a position
 _PATH_LENGTH_MAX: Final = 3
 _CACHED_RESULTS_MAX: Final = 10_000
 
@@ -181,8 +182,10 @@ class _Search:
                 self.follow(call, path)
         elif step.name in ("CALL", "CALL_KW"):
             self._follow_argument(place, path, above)
-        elif step.name in ("BUILD_TUPLE", "BUILD_LIST", "BUILD_MAP"):
+        elif step.name in ("BUILD_TUPLE", "BUILD_LIST"):
             self.follow(place, (step.argument - 1 - above, *path))
+        elif step.name == "BUILD_MAP":
+            self.follow(place, (_IN_DICT, *path))
         elif path:
             self._follow_element(place, path, above)
         elif (step.name, above) in UPDATING_OPERATIONS:
@@ -194,8 +197,9 @@ class _Search:
         """Follow the collection out of the tuple, list or dict that a step uses."""
         steps = bytecode_of(place.code).steps
         before, step = steps[place.position - 1 : place.position + 1]
-        is_slice = before.name == "BUILD_SLICE" or type(before.argument) is slice
-        if (step.name, above) == ("[]", 1) and not is_slice:
+        is_number = before.name in ("LOAD_SMALL_INT", "LOAD_CONST") and type(before.argument) is int
+        may_be_slice = path[0] != _IN_DICT and (step.is_jump_target or not is_number)
+        if (step.name, above) == ("[]", 1) and not may_be_slice:
             self.follow(place, path[1:])
         elif step.name == "GET_ITER" and steps[place.position + 1].name == "FOR_ITER":
             self.follow(attrs.evolve(place, position=place.position + 1), path[1:])

@@ -43,7 +43,8 @@ from leto.replicated.type_hints import walk_type
 
 _METHODS: Final = (
     *("get", "setdefault", "values", "items", "copy", "pop", "popitem"),
-    *("__getitem__", "__iter__", "__reversed__", "__add__", "__mul__", "__or__"),
+    *("__getitem__", "__iter__", "__reversed__", "__add__", "__mul__", "__rmul__"),
+    *("__or__", "__ror__"),
 )
 _DIRECT_READERS: Final = frozenset(
     [id(vars(cls)[name]) for cls in (dict, list) for name in _METHODS if name in vars(cls)]
@@ -75,10 +76,15 @@ def may_read_directly(function: object, machine_class: type, stored_classes: lis
     for count, value in enumerate(_reachable_from(function, stored_classes)):
         if count > _VALUES_MAX or id(value) in _DIRECT_READERS or _is_foreign(value, own_packages):
             return True
-        codes = walk_code_objects(value.__code__) if _is_own_function(value) else ()
-        if any(map(_has_direct_read, codes)):
+        if _is_own_function(value) and _reads_directly(value):
             return True
     return False
+
+
+def _reads_directly(function: FunctionType) -> bool:
+    variables = map(function.__globals__.get, _names_in(function))
+    has_alias = any(each is dict or each is list for each in variables)
+    return has_alias or any(map(_has_direct_read, walk_code_objects(function.__code__)))
 
 
 def _reachable_from(function: object, stored_classes: list[type]) -> Iterator[Any]:

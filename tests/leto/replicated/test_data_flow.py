@@ -109,6 +109,7 @@ def log_of(body):
         "note(next(produce(self.x)))",
         "note(Holder(self.x).x)",
         "note([self.x][0:1][0])",
+        "part = slice(1); note([self.x][part][0])",
         "note({'a': self.x}.get('a'))",
         "for x in [self.x]: note(x)",
         "x = self.x; (lambda: note(x))()",
