@@ -31,6 +31,8 @@ FRONTRUN: Final = ROOT / "build" / "frontrun"
 _PYSYNCOBJ: Final = ROOT / "build" / "pysyncobj"
 _PSYCOPG: Final = ROOT / "build" / "psycopg"
 _NODE_MODULES: Final = Path("tests", "applications", "node_modules")
+# `search` installs these. They are not below a wheel's folder, so a new wheel finds them too.
+RELEASES: Final = ROOT / "build" / "real-bugs"
 
 _SOURCES_OF_WHEEL: Final = ("leto", "sim", "adapters", "tools/native")
 _SOURCES_OF_BENCHMARKS: Final = ("benchmarks", "examples", "tests")

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import attrs
 
-from benchmarks.figures.installation import FRONTRUN, POSTGRES
+from benchmarks.figures.installation import FRONTRUN, POSTGRES, RELEASES
 from benchmarks.speed.search import BUDGET_S, REAL_BUGS
 
 COMPILED, PLAIN = "Leto", "Leto, not compiled"
@@ -60,6 +60,7 @@ def list_parts(compiled: Path, plain: Path, *, is_trial: bool) -> list[Part]:
     bugs = [*REAL_BUGS][:_BUGS_IN_TRIAL] if is_trial else REAL_BUGS
     search = [
         f"--frontrun={FRONTRUN}",
+        f"--releases={RELEASES}",
         f"--seconds={1 if is_trial else BUDGET_S}",
         "--pairs",
         *bugs,

@@ -309,10 +309,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar="PATH",
         help="where frontrun is installed (default: where `make bench-search` puts it)",
     )
+    flags.add_argument(
+        "--releases",
+        type=Path,
+        default=ROOT / "build" / "real-bugs",
+        metavar="PATH",
+        help="where to install and keep the packages of the real bugs (default: build/real-bugs)",
+    )
     given = flags.parse_args(arguments)
     if given.seconds <= 0:
         flags.error("--seconds must be positive")
-    setup = Setup(given.seconds, given.frontrun.resolve(), ROOT / "build" / "real-bugs")
+    setup = Setup(given.seconds, given.frontrun.resolve(), given.releases.resolve())
     compare = partial(measure, given.pairs, given.tools, setup)
     return run(compare, as_json=given.json, within_s=WITHIN_S)
 
