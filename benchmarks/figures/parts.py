@@ -29,6 +29,11 @@ DATABASE_CASES: Final = {
     "24 transactions, different pages": "24 writers, transactions on different pages",
     "24 transactions, one row": "24 writers, transactions on one row",
 }
+SERVICES: Final = {
+    "web servers": "web servers",
+    "leto": "the `leto` server",
+    "replicate": "a replicated object",
+}
 _BUGS_IN_TRIAL: Final = 3
 
 
@@ -77,7 +82,7 @@ def list_parts(compiled: Path, plain: Path, *, is_trial: bool) -> list[Part]:
         part("speed.restart", "--rounds 3", "--rounds 2 --sessions 5000 --jobs 1000"),
         part("speed.database_peers", "--runs 5 --seconds 2", "--runs 1 --seconds 0.1", *database),
         part("speed.replicated_calls", "--rounds 7", "--rounds 2"),
-        part("speed.hosts", "--runs 20", "--runs 1 --storm-seconds 1"),
+        part("speed.hosts", "--runs 20", "--runs 1 --storm-seconds 1", "--services", *SERVICES),
         Part("speed.search", search, shows_violations=True),
     ]
 

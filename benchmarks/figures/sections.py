@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import attrs
 
-from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PLAIN
+from benchmarks.figures.parts import COMMANDS, COMPILED, DATABASE_CASES, PLAIN, SERVICES
 from benchmarks.speed.database_peers import FILE, POSTGRES
 from benchmarks.speed.restart import Restarts
 from benchmarks.speed.search import OWN_TOOLS, PEERS, REAL_BUGS, Comparison, Search
@@ -24,12 +24,7 @@ _LOSSES: Final = {
     "stopped in order": "stopped (SIGTERM)",
     "frozen": "frozen (SIGSTOP)",
 }
-_PROGRAMS: Final = {
-    "web servers": "web servers",
-    "leto": "the `leto` server",
-    "replicate": "a replicated object",
-    "project": "a project of 100 modules",
-}
+_PROGRAMS: Final = SERVICES | {"project": "a project of 100 modules"}
 _TOOL_NAMES: Final = {
     "Leto": "`@world.test`",
     "frontrun": "frontrun's default strategy",

@@ -117,7 +117,7 @@ def simulate_project(package: Path, seed: int) -> float:
     return world.now_us / 1e6
 
 
-def measure(*, project_runs: int, storm_s: float) -> Speeds:
+def measure(*, project_runs: int, storm_s: float, services: Sequence[str]) -> Speeds:
     """Measure the project first, so that the peak memory is its own, and then the services."""
     with tempfile.TemporaryDirectory() as root:
         write_project(package := Path(root, "large_project"))
@@ -128,8 +128,8 @@ def measure(*, project_runs: int, storm_s: float) -> Speeds:
             peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
             peaks_mb.append(peak >> (20 if sys.platform == "darwin" else 10))
         project = "project", simulated_s / (time.process_time() - began)
-    services = [(service, speed_of(service, storm_s)) for service in SERVICES]
-    return Speeds(speeds=(project, *services), project_runs=project_runs, peaks_mb=tuple(peaks_mb))
+    speeds = [(service, speed_of(service, storm_s)) for service in services]
+    return Speeds(speeds=(project, *speeds), project_runs=project_runs, peaks_mb=tuple(peaks_mb))
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -149,8 +149,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         metavar="S",
         help="of a service's run (default: 20)",
     )
+    flags.add_argument(
+        "--services", nargs="+", choices=SERVICES, default=[*SERVICES], help="only these"
+    )
     given = flags.parse_args(arguments)
-    measure_all = partial(measure, project_runs=given.runs, storm_s=given.storm_seconds)
+    measure_all = partial(
+        measure, project_runs=given.runs, storm_s=given.storm_seconds, services=given.services
+    )
     return run(measure_all, as_json=given.json, within_s=WITHIN_S)
 
 
