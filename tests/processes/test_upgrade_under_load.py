@@ -1,7 +1,6 @@
-"""The nodes of an object or a database move to this release and back, while they keep writing."""
+"""The nodes of an object or a database upgrade and roll back, while they keep writing."""
 
 import json
-import os
 import subprocess
 import sys
 
@@ -143,20 +142,23 @@ def test_no_write_fails_and_each_is_stored_once(
         request.addfinalizer(host.kill)
     assert [] == upgraded_hosts()
 
-    def restart_each_host():
-        for count, host in enumerate(hosts, start=1):
+    def restart(some_hosts):
+        for count, host in enumerate(some_hosts, start=1):
             host.stop()
             hosts[count % len(hosts)].wait_for_writes()  # the stopped host will have to catch up
             host.start()
             yield count
 
-    previous_path = os.environ["PYTHONPATH"]
+    # Once the last host is upgraded, an object raises its command level, and none can return.
     monkeypatch.delenv("PYTHONPATH")
-    for count in restart_each_host():
+    for count in restart(hosts[:-1]):
         assert hosts[:count] == upgraded_hosts()
-    monkeypatch.setenv("PYTHONPATH", previous_path)
-    for count in restart_each_host():
-        assert hosts[count:] == upgraded_hosts()
+    earlier(PREVIOUS_RELEASE)
+    for count in restart(hosts[:-1]):
+        assert hosts[count:-1] == upgraded_hosts()
+    monkeypatch.delenv("PYTHONPATH")
+    for count in restart(hosts):
+        assert hosts[:count] == upgraded_hosts()
 
     for host in hosts:
         host.stop_writing()
