@@ -8,7 +8,7 @@ from leto.resp import OK, ErrorReply, encode_request
 from leto.server import Limits, WriteMode
 from leto.server.keys.blocked_clients import UNBLOCKED, UNBLOCKED_NOT_LEADER, BlockedClients
 from leto.server.log import errors
-from leto.server.world import DiskSpaceMeasured, InputEnded
+from leto.server.world import BytesReceived, DiskSpaceMeasured, InputEnded, OutputBacklog
 
 
 @pytest.fixture
@@ -153,6 +153,25 @@ def test_elements_taken_for_several_clients_that_are_gone_return_in_order(client
     other.received()
     assert jobs.encode() == b"".join(other.execute("LRANGE k 0 -1"))
     assert (other.execute("TTL k") > 0) == expiry.startswith("EXPIRE")
+
+
+def test_an_element_returns_if_its_reply_still_waits_behind_a_long_one(world, clients):
+    gone, other, *_ = clients
+    (machine,) = world.machines
+    other.send_raw(encode_request((b"RPUSH", b"long", *[b"x" * 200] * 6_000)))
+    world.run(100)
+    assert [6_000] == other.received()
+    machine.handle(BytesReceived(gone.connection, b"LRANGE long 0 -1\r\n"))
+    pop = BytesReceived(gone.connection, b"BLPOP k 0\r\n")
+    machine.handle(pop, OutputBacklog(gone.connection, 2_000_000))
+    other.execute("RPUSH k a b")
+    world.run(100)
+    assert ([], (b"b",)) == (gone.received(), other.execute("LRANGE k 0 -1"))
+
+    gone.disconnect()
+    world.run(100)
+
+    assert (b"a", b"b") == other.execute("LRANGE k 0 -1")
 
 
 @pytest.mark.parametrize("count, size", [(1, 2_000_000), (5_000, 5)])
