@@ -91,7 +91,8 @@ class ReplyChecker:
         # The discarded writes that were not acknowledged yet, with the recovery that lost them. A
         # surviving follower still has such a write, and forwards it again to the new leader.
         self._resendable: dict[bytes, RecoveryPoint] = {}
-        self._checked_index: Index = 0
+        self.checked_index: Index = 0  # the last entry that any node has applied
+        self._rejected_at: dict[bytes, Index] = {}  # `checked_index` at each rejection
         # For each applied entry: its index, and `history_position()` when it was first applied.
         self._applied_positions: list[tuple[Index, int]] = []
 
@@ -139,6 +140,8 @@ class ReplyChecker:
             self._awaiting_apply[token] = None
         if outcome is RequestOutcome.REJECTED and is_applied:
             raise PropertyViolated(REFUSED_NEVER_APPLIED, f"{token!r} was rejected, but is applied")
+        if outcome is RequestOutcome.REJECTED:
+            self._rejected_at[token] = self.checked_index
 
     def on_applied(self, entries: Iterable[Entry]) -> None:
         """Check the tokens in each entry when the first node applies it.
@@ -147,8 +150,8 @@ class ReplyChecker:
         """
         for entry in entries:
             index = entry.id.index
-            if index > self._checked_index:
-                self._checked_index = index
+            if index > self.checked_index:
+                self.checked_index = index
                 self._applied_positions.append((index, self.history_position()))
                 if isinstance(entry.payload, Command):
                     self.latest_timestamp_ms = max(
@@ -196,8 +199,12 @@ class ReplyChecker:
 
         A forced recovery rebuilds a cluster that has lost its quorum, and may lose committed
         entries. A position here is an index into the clients' history of invocations and returns.
-        Replies from before the first discarded entry was applied are unaffected.
+        Replies from before the first discarded entry was applied are unaffected. A later rejection
+        is void, because that entry may have replaced a write that the survivor still has.
         """
+        for token, index in self._rejected_at.items():
+            if index > last_kept_index and self._outcomes[token] is RequestOutcome.REJECTED:
+                self._outcomes[token] = RequestOutcome.UNKNOWN
         position = self.history_position()
         discarded = [token for token, index in self._applied.items() if index > last_kept_index]
         first_discarded_position = next(
@@ -222,7 +229,7 @@ class ReplyChecker:
         self._applied_positions = [
             pair for pair in self._applied_positions if pair[0] <= last_kept_index
         ]
-        self._checked_index = min(self._checked_index, last_kept_index)
+        self.checked_index = min(self.checked_index, last_kept_index)
         self.has_forced_recovery = True
         return recovery
 

@@ -72,6 +72,7 @@ class JobQueue:
         self._system = system
         self._unresolved_pops: list[_Pop] = []
         self._pushes: dict[bytes, RequestOutcome] = {}
+        self._answered_at: dict[bytes, Index] = {}  # the last applied entry at each push's reply
         self._removals: dict[bytes, _Removal] = {}  # of the jobs that were not put back since
         self._transmitted: set[bytes] = set()  # the jobs that a server has sent in a reply
         self._received = Counter[bytes]()  # how often clients have received each job
@@ -111,6 +112,7 @@ class JobQueue:
         def on_replies(replies: Sequence[Reply]) -> None:
             """Record whether the push was acknowledged or rejected, or has an unknown outcome."""
             self._pushes[job] = outcome_of(replies[0])
+            self._answered_at[job] = self._system.cluster.reply_checker.checked_index
             if is_urgent and self._pushes[job] is RequestOutcome.ACKNOWLEDGED:
                 self._urgent_jobs.add(job)
 
@@ -173,7 +175,8 @@ class JobQueue:
         """Start again from the jobs in the entries that a forced recovery has kept."""
         remaining = remaining_in(kept_log.state_machine)
         for job, outcome in self._pushes.items():
-            if outcome is not RequestOutcome.REJECTED:
+            is_void = self._answered_at.get(job, 0) > len(kept_log.entries)
+            if outcome is not RequestOutcome.REJECTED or is_void:
                 is_kept = job in remaining
                 self._pushes[job] = RequestOutcome.ACKNOWLEDGED if is_kept else RequestOutcome.OPEN
         for record in (self._removals, self._transmitted, self._received, self._urgent_jobs):

@@ -129,6 +129,20 @@ def test_an_acknowledged_write_that_a_recovery_discards_must_not_come_back(promi
         promises.on_applied([entry(1, b"<a.1>")])
 
 
+@pytest.mark.parametrize("last_kept_index", [0, 1])
+def test_a_rejection_is_void_only_if_a_recovery_discards_an_earlier_entry(
+    promises, last_kept_index
+):
+    promises.on_applied([entry(1, term=2)])
+    promises.on_outcome(b"<a.1>", RequestOutcome.REJECTED)
+    promises.on_forced_recovery(last_kept_index)
+
+    with (
+        pytest.raises(PropertyViolated, match="was rejected") if last_kept_index else nullcontext()
+    ):
+        promises.on_applied([entry(last_kept_index + 1, b"<a.1>")])
+
+
 def test_a_forced_configuration_begins_another_history(promises):
     history = History(promises)
     for token in (b"<a.2>", b"<a.3>"):
