@@ -32,7 +32,7 @@ READING_OPERATIONS: Final = frozenset(
 """The steps that call a method of a collection, each with the number of values above that."""
 
 UPDATING_OPERATIONS: Final = frozenset((name, 1) for name in ("+=", "-=", "|=", "&=", "^="))
-"""Those whose result is the collection."""
+"""The steps that change a collection in place, and whose result is that collection."""
 
 
 class Step(NamedTuple):
