@@ -1,36 +1,54 @@
 """An analysis that follows a collection through variables and through functions in Python.
 
-A collection is *confined* if it is only used through its methods, wherever it goes. No direct read
-can then reach it; see `direct_reads`.
+A draft copies an element when a command reads it through the methods of its collection. A *direct
+read* gets the machine's own element instead, and a change to that would be lost. `dict.get(field,
+key)` is one, and so is the way in which pydantic's C code reads a list.
+
+A collection is *confined* if it is only used through its methods, wherever it goes. The draft
+copies all elements of any other collection that escapes, which takes linear time.
 
 Invariants:
     1. A use that this module does not know counts as not confined.
+    2. A result is used again only while each name that it depends on stands for the same function.
 """
 
-import builtins
+from collections.abc import ItemsView, ValuesView
+from contextlib import suppress
 from functools import cache
 from inspect import getattr_static
-from itertools import islice
-from types import CodeType, FrameType, FunctionType, MethodType, ModuleType
-from typing import Any, Final
-from weakref import ref
+from itertools import chain, dropwhile, filterfalse, islice, takewhile
+from types import CodeType, FrameType, FunctionType, MethodType
+from typing import Final
 
 import attrs
 
-from leto.replicated.bytecode import READING_OPERATIONS, UPDATING_OPERATIONS, Callee, bytecode_of
+from leto.replicated.bytecode import (
+    CONSTANT_LOADS,
+    READING_OPERATIONS,
+    UPDATING_OPERATIONS,
+    Callee,
+    Step,
+    bytecode_of,
+)
+from leto.replicated.callees import Resolver, Scope, is_library_method
+from leto.replicated.class_cache import cache_of
 from leto.replicated.escapes import HARMLESS_FUNCTIONS, skip_own_frames
-from leto.replicated.heaps import is_library
 from leto.replicated.machine import Machine
-from leto.replicated.side_effects import resolve_import, unwrap_function, walk_code_objects
+from leto.replicated.side_effects import unwrap_function, walk_code_objects
 
-_COMPARISONS: Final = ("POP_", "IS_OP", "COMPARE_OP")
 _ITERATING: Final = (iter, reversed, enumerate, islice, sorted, list, tuple, set, frozenset, sum)
 _READING_FUNCTIONS: Final = HARMLESS_FUNCTIONS | {*map(id, (*_ITERATING, bool, isinstance))}
+# These only iterate over each positional argument that is no function.
+_ITERATING_ALL: Final = frozenset(
+    map(id, (all, any, chain, dropwhile, filter, filterfalse, map, takewhile, zip))
+)
 _INTROSPECTIONS: Final = frozenset(["locals", "vars", "eval", "exec", "f_locals"])
 _NEXT: Final = Callee("next", is_global=True, attributes=())
+_GETATTR: Final = _NEXT._replace(variable="getattr")
 _ITERATORS: Final = [_NEXT._replace(variable=name) for name in ("iter", "reversed")]
 _PREPARATIONS: Final = ("GET_ITER", "LOAD_FAST_AND_CLEAR", "SWAP", "LOAD_COMMON_CONSTANT")
 _CACHING_WRAPPER: Final = type(cache(len))
+_ITERABLE: Final = ".0"  # the hidden parameter of a generator expression
 _IN_DICT: Final = -1  # in place of a position
 _PATH_LENGTH_MAX: Final = 3
 _CACHED_RESULTS_MAX: Final = 10_000
@@ -41,30 +59,43 @@ type _Path = tuple[int, ...]
 It is `(1,)` for `self.asks` in `for side in (self.bids, self.asks)`, and empty for `side`.
 """
 
-# Where an inner collection is in the result of a function, and in the elements of a dict's view.
+# Where an inner collection is in the result of a method, and in the elements of a dict's view.
 _LOOKUPS: Final[dict[str | None, _Path]] = {
-    **dict.fromkeys(("getattr", "get", "setdefault", "pop"), ()),
+    **dict.fromkeys(("get", "setdefault", "pop"), ()),
     "popitem": (1,),
 }
 _VIEWS: Final[dict[str | None, _Path]] = {"values": (), "items": (1,)}
 
-# What a function returns, or None if the collection is not confined; and code for the identity.
-_RESULTS: Final[dict[tuple[object, ...], tuple[list[_Path] | None, CodeType]]] = {}
+type _Results = dict[tuple[object, ...], _Result]
+
+_RESULTS_OUTSIDE_OF_MACHINES: Final[_Results] = {}
 
 
 class _NotConfinedError(Exception):
     pass
 
 
+@attrs.frozen
+class _Result:
+    """What the search has found for one step, and on what that depends."""
+
+    returned: list[_Path] | None  # None if the collection is not confined
+    code: CodeType  # which keeps its identity valid
+    resolver: Resolver
+    view: Callee | None  # the method that the search has taken for a dict's `values` or `items`
+
+
 @attrs.define(eq=False)
 class _Function:
     """A function that gets the collection, with the calls that pass it and the ways back."""
 
-    code: CodeType
-    variables: dict[str, Any]  # the globals
-    owner: object  # its `self`
+    scope: Scope
     calls: list[_Place] = attrs.Factory(list)
     returned: list[_Path] = attrs.Factory(list)
+
+    @property
+    def code(self) -> CodeType:
+        return self.scope.code
 
 
 @attrs.frozen
@@ -95,70 +126,107 @@ def is_confined(frame: FrameType | None) -> bool:
 
 def _result_of(frame: FrameType, path: _Path, returned_by: str | None) -> list[_Path] | None:
     """Return where the frame's result may have the collection, or None if it is not confined."""
-    code, owner = frame.f_code, frame.f_locals.get("self")
-    key = id(code), frame.f_lasti, ref(type(owner)), path, returned_by
-    if (result := _RESULTS.get(key)) is None:
-        if len(_RESULTS) > _CACHED_RESULTS_MAX:
-            _RESULTS.clear()
-        function = _Function(code, frame.f_globals, owner)
-        place = _Place(function, code, bytecode_of(code).position_of(frame.f_lasti))
-        result = _RESULTS[key] = _analyse(place, path, returned_by), code
-    return result[0]
+    variables = frame.f_locals
+    owner, iterable = variables.get("self"), variables.get(_ITERABLE)
+    results = _results_for(type(owner))
+    key = id(frame.f_code), frame.f_lasti, type(owner), type(iterable), path, returned_by
+    if (result := results.get(key)) is None or not result.resolver.is_up_to_date():
+        if len(results) > _CACHED_RESULTS_MAX:
+            results.clear()
+        result = results[key] = _analyse(frame, owner, path, returned_by)
+    return result.returned if result.view is None or is_library_method(result.view, frame) else None
 
 
-def _analyse(place: _Place, path: _Path, returned_by: str | None) -> list[_Path] | None:
-    bytecode, function = bytecode_of(place.code), place.function
+def _results_for(owner_class: type) -> _Results:
+    """Return the cache for the methods of a class. That of a machine is freed with its class."""
+    if not issubclass(owner_class, Machine):
+        return _RESULTS_OUTSIDE_OF_MACHINES
+    results: _Results = cache_of(owner_class, {}).setdefault(_Result, {})
+    return results
+
+
+def _analyse(frame: FrameType, owner: object, path: _Path, returned_by: str | None) -> _Result:
+    code, bytecode = frame.f_code, bytecode_of(frame.f_code)
+    # Other objects of one class may differ in their attributes, so the result would not fit all.
+    machine = owner if issubclass(type(owner), Machine) else None
+    function = _Function(Scope(code, frame.f_globals, machine))
+    place = _Place(function, code, bytecode.position_of(frame.f_lasti))
     step, callee = bytecode.steps[place.position], bytecode.callees.get(place.position)
+    view, resolver = None, Resolver()
     if returned_by is not None:
         name = "__getitem__" if step.name == "[]" else callee.name if callee else step.argument
         start = path if name == returned_by else None
+    elif _is_first_loop_of_generator_expression(place):
+        start = _path_in(type(frame.f_locals[_ITERABLE]))
     elif step.name == "FOR_ITER" or (callee == _NEXT and not step.is_jump_target):
-        start = _path_in_view(place)
-    elif callee is None:
-        start = () if step.name in ("LOAD_ATTR", "[]") else None
+        view = _view_before(place)
+        start = None if view is None else _VIEWS[view.name]
+    elif callee is None or callee == _GETATTR:
+        start = () if callee or step.name in ("LOAD_ATTR", "[]") else None
     else:
-        start = _LOOKUPS.get(callee.name)
-    if start is None:
-        return None  # C code such as `map` may be in between
-    try:
-        _Search().follow(place, start)
-    except _NotConfinedError:
-        return None
-    return None if function.returned and _is_cached(function) else function.returned
+        start = _LOOKUPS.get(callee.name) if callee.attributes else None
+    # Without a start, C code such as `map` may be in between.
+    if start is not None:
+        with suppress(_NotConfinedError):
+            _Search(resolver).follow(place, start)
+            if not (function.returned and _is_cached(frame, owner)):
+                return _Result(function.returned, code, resolver, view)
+    return _Result(None, code, resolver, view=None)
 
 
-def _path_in_view(place: _Place) -> _Path | None:
-    """Return the collection's path in what a loop or `next` gets from a dict's view, or None."""
+def _is_first_loop_of_generator_expression(place: _Place) -> bool:
+    names = [step.name for step in bytecode_of(place.code).steps[: place.position + 1]]
+    is_first_loop = names[-1] == "FOR_ITER" and names.count("FOR_ITER") == 1
+    return is_first_loop and _ITERABLE in place.code.co_varnames
+
+
+def _path_in(view_class: type) -> _Path | None:
+    """Return the collection's path in the elements of a view of Leto's dicts, or else None."""
+    if view_class.__module__.startswith("leto.") and issubclass(view_class, ValuesView | ItemsView):
+        return _VIEWS["values" if issubclass(view_class, ValuesView) else "items"]
+    return None
+
+
+def _view_before(place: _Place) -> Callee | None:
+    """Return the method `values` or `items` whose result a loop or `next` iterates over, if any."""
     bytecode = bytecode_of(place.code)
     for position in reversed(range(place.position)):
         step, callee = bytecode.steps[position], bytecode.callees.get(position)
         if callee is not None and callee.name in _VIEWS:
-            method = _resolve(callee, place.function)  # the program's own may return anything
-            return _VIEWS[callee.name] if method is None or _is_ready_made(method) else None
+            return callee
         # A comprehension prepares its variables and its result here, and `next` its default.
-        is_empty = step.name.startswith("BUILD_") and not step.argument
-        keeps_view = is_empty or step.name in _PREPARATIONS or callee in _ITERATORS
+        keeps_view = _is_empty_literal(step) or step.name in _PREPARATIONS or callee in _ITERATORS
         if step.is_jump_target or not keeps_view:
             break
     return None
 
 
-def _is_ready_made(method: object) -> bool:
-    return type(method) is MethodType and is_library(str(method.__module__))
+def _is_empty_literal(step: Step) -> bool:
+    return step.name.startswith("BUILD_") and not step.argument
 
 
-def _is_cached(function: _Function) -> bool:
-    """Return whether `functools` keeps a function's result, and hands it out again unnoticed."""
-    name = function.code.co_name
-    definitions = getattr_static(type(function.owner), name, None), function.variables.get(name)
+def _is_cached(frame: FrameType, owner: object) -> bool:
+    """Return whether `functools` keeps a frame's result, and hands it out again unnoticed."""
+    name = frame.f_code.co_name
+    definitions = getattr_static(type(owner), name, None), frame.f_globals.get(name)
     return any(type(unwrap_function(each)) is _CACHING_WRAPPER for each in definitions)
+
+
+def _is_only_tested(place: _Place, above: int) -> bool:
+    """Return whether a step drops or compares the collection, and runs no code of the program."""
+    before, step = bytecode_of(place.code).steps[place.position - 1 : place.position + 1]
+    if step.name != "COMPARE_OP":
+        return step.name.startswith(("POP_", "IS_OP"))
+    is_literal = _is_empty_literal(before) or before.name in CONSTANT_LOADS
+    return above == 1 and is_literal and not step.is_jump_target
 
 
 class _Search:
     """The search from one step. Its methods raise `_NotConfinedError`."""
 
-    def __init__(self) -> None:
-        self._functions: dict[tuple[int, type], _Function] = {}
+    def __init__(self, resolver: Resolver) -> None:
+        self._resolver = resolver
+        self._functions: dict[tuple[int, int], _Function] = {}
         self._seen: set[tuple[_Place, _Path, int]] = set()
 
     def follow(self, place: _Place, path: _Path, above: int = 0) -> None:
@@ -172,7 +240,7 @@ class _Search:
 
     def _follow_use(self, place: _Place, path: _Path, above: int) -> None:
         step, function = bytecode_of(place.code).steps[place.position], place.function
-        if step.name.startswith(_COMPARISONS):
+        if _is_only_tested(place, above):
             return
         if step.name in ("STORE_FAST", "STORE_DEREF"):
             self._follow_variable(function, step.argument, path)
@@ -232,10 +300,8 @@ class _Search:
             return
         if index < 0 or callee is None:
             raise _NotConfinedError
-        is_first = arguments[index] == 0 and not path
-        for target in _targets_of(callee, call.function):
-            is_only_iterable = (target is min or target is max) and 1 not in arguments
-            if not (is_first and (id(target) in _READING_FUNCTIONS or is_only_iterable)):
+        for target in self._resolver.targets_of(callee, call.function.scope):
+            if path or not _only_uses_methods(target, arguments[index], arguments):
                 self._follow_into(target, arguments[index], call, path)
 
     def _follow_into(self, target: object, argument: int | str, call: _Place, path: _Path) -> None:
@@ -244,9 +310,9 @@ class _Search:
         if type(target) is MethodType:
             owner, target = target.__self__, target.__func__
         if type(target) is FunctionType:
-            new = _Function(target.__code__, target.__globals__, owner)
+            new = _Function(Scope(target.__code__, target.__globals__, owner))
         elif type(target) is CodeType:  # of an inner function
-            new = _Function(target, call.function.variables, call.function.owner)
+            new = _Function(call.function.scope._replace(code=target))
         else:
             raise _NotConfinedError
         code = new.code
@@ -257,64 +323,16 @@ class _Search:
         name = (dict(enumerate(parameters)) | dict(zip(names, names, strict=True))).get(argument)
         if name is None:  # `*arguments` or `**keywords`
             raise _NotConfinedError
-        function = self._functions.setdefault((id(code), type(new.owner)), new)
+        function = self._functions.setdefault((id(code), id(new.scope.owner)), new)
         function.calls.append(call)
         for returned in function.returned:
             self.follow(call, returned)
         self._follow_variable(function, name, path)
 
 
-def _targets_of(callee: Callee, function: _Function) -> list[object]:
-    """Return all that a call may run. None stands for something unknown."""
-    owner = function.owner
-    if callee.variable == "super()":  # any of the definitions, which saves finding the next one
-        [name] = callee.attributes
-        members = [vars(base)[name] for base in type(owner).__mro__ if name in vars(base)]
-        return [_bind(member, owner, type(owner)) for member in members] or [None]
-    if callee.variable is not None and not callee.is_global and not callee.attributes:
-        return _inner_functions(function.code, callee.variable) or [None]
-    return [_resolve(callee, function)]
-
-
-def _inner_functions(outer: CodeType, variable: str) -> list[object]:
-    """Return the code of each function that a variable is assigned, and None for other values."""
-    found: list[object] = [None] if variable in outer.co_freevars else []
-    for code in walk_code_objects(outer):
-        if variable in code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]:
-            return [None]
-        steps = [step for step in bytecode_of(code).steps if step.name != "SET_FUNCTION_ATTRIBUTE"]
-        for constant, maker, store in zip(steps, steps[1:], steps[2:], strict=False):
-            if store.name in ("STORE_FAST", "STORE_DEREF") and store.argument == variable:
-                is_definition = maker.name == "MAKE_FUNCTION" and not store.is_jump_target
-                found.append(constant.argument if is_definition else None)
-    return found
-
-
-def _resolve(callee: Callee, function: _Function) -> object:
-    """Return what a name that begins with `self` or with a global stands for, or None."""
-    name, is_global, attributes = callee
-    value = function.owner if name == "self" else None
-    if name is not None and is_global:
-        is_builtin = name not in function.variables
-        value = resolve_import(vars(builtins) if is_builtin else function.variables, name)
-    for attribute in attributes:
-        value = _attribute_of(value, attribute)
-    return value
-
-
-def _attribute_of(holder: Any, name: str) -> object:  # noqa: ANN401 - anything
-    """Return a module's global, a method or a nested machine, and None for what may vary."""
-    cls = type(holder)
-    if cls is ModuleType:
-        return resolve_import(vars(holder), name)
-    if issubclass(cls, type):
-        return _bind(getattr_static(holder, name, None), None, holder)
-    member = getattr_static(holder, name, None)
-    if issubclass(cls, Machine) and issubclass(type(member), Machine):
-        return member
-    return _bind(getattr_static(cls, name, None), holder, cls)
-
-
-def _bind(member: Any, instance: object, cls: type) -> object:  # noqa: ANN401 - anything
-    is_method = type(member) in (FunctionType, staticmethod, classmethod)
-    return member.__get__(instance, cls) if is_method else None
+def _only_uses_methods(function: object, argument: int | str, arguments: list[int | str]) -> bool:
+    """Return whether a function is known to use one of its arguments only through its methods."""
+    if id(function) in _ITERATING_ALL:
+        return isinstance(argument, int)
+    is_only_iterable = (function is min or function is max) and 1 not in arguments
+    return argument == 0 and (id(function) in _READING_FUNCTIONS or is_only_iterable)

@@ -1,15 +1,12 @@
 """C code that reads a field directly gets copies of its elements, and other uses copy none."""
 
 import gc
-import sys
 import textwrap
 import weakref
-from types import ModuleType
 
 import pytest
 
 from leto.levels import EXACT_EFFECTS_LEVEL
-from leto.replicated import direct_reads
 from leto.replicated.effects.journal import Journal
 from tests.support.programs import EffectsLog, call, load, started
 
@@ -29,6 +26,12 @@ def note_later(x, n): return note(note_later(x, n - 1)) if n else x
 def look(x, *, other=()): return len(x) + len(other)
 def produce(x): yield x
 cached = functools.cache(lambda app: app.x)
+class Misnamed(Holder):
+    def values(self): return self.x.groups.items()
+class Tool:
+    def look(self, x): return len(x)
+tool, shadowed, library = Tool(), Tool(), type(bisect)("library")
+shadowed.look, library.look = note, look
 class Inner(Machine):
     def look(self, x): return len(x)
     def note(self, x): note(x)
@@ -142,6 +145,20 @@ def log_of(body):
         "self.mark(self.x)",
         "note(self.pick())",
         "len(self.remembered()); note(self.remembered())",
+        "class Equal:\n def __eq__(_, x): note(x)\nEqual() == self.x",
+        "def values(): return self.groups.items()\nfor pair in values(): note(pair[1])",
+        "own = Misnamed(self)\nfor pair in own.values(): note(pair[1])",
+        "for pair in Misnamed(self).values(): note(pair[1])",
+        "get = operator.attrgetter('x', 'y'); note(get(self)[0])",
+        "shadowed.look(self.x)",
+        "any(note(group) for group in self.groups.values())",
+        "any(note(pair[1]) for pair in self.book.items())",
+        "any(note(pair[1]) for pair in Misnamed(self).values())",
+        "any(note(pair[1]) for pair in enumerate(self.groups.values()))",
+        "any(note(pair[1]) for _ in self.book.values() for pair in self.groups.items())",
+        "note(next(group for group in self.groups.values()))",
+        "[*map(note, [self.x])]",
+        "for _, group in zip(self.y, self.groups.values()): note(group)",
     ],
 )
 def test_a_change_to_an_element_that_c_code_has_read_is_stored(body):
@@ -181,30 +198,50 @@ def test_a_change_to_an_element_that_c_code_has_read_is_stored(body):
         "def size(x): return len(x) + n\nsize(self.x)",
         "self.count(self.x); self.pick().pop(); self.inner.look(self.x); App.size(self.x)",
         "self.deep(400).pop()",
+        "sum(len(group) for group in self.groups.values())",
+        "next(price for price, level in self.book.items() if level)",
+        "tool.look(self.x); library.look(self.x)",
+        "any(self.x); next(filter(bool, self.x)); next(zip(self.y, self.x)); [*map(id, self.groups)]",
+        "side = self.book if n else self.groups\nfor _, level in side.items(): level.pop()",
     ],
 )
 def test_the_usual_uses_of_a_field_copy_no_other_elements(monkeypatch, body):
-    log = log_of(f"Order()\n{body}")
+    log = log_of(body)
     monkeypatch.delattr(Journal, "_check_out_all")
 
     assert log.call("run") is None
+
+
+@pytest.mark.parametrize(
+    "call_of_helper, replacement",
+    [
+        ("look(self.x)", "look = note"),
+        ("bool(self.x)", "bool = note"),
+        ("library.look(self.x)", "library.look = note"),
+        ("tool.look(self.x)", "tool.look = note"),
+        ("tool.look(self.x)", "Tool.look = App.note"),
+        ("self.size(self.x)", "App.size = staticmethod(note)"),
+        ("self.count(self.x)", "Base.count = App.note"),
+        ("look(self.x)", "len = lambda x: x and note(x) or 0"),
+    ],
+)
+def test_a_helper_that_is_replaced_after_a_call_is_followed_again(call_of_helper, replacement):
+    scope = load(PROGRAM % f"        {call_of_helper}")
+    log = EffectsLog(scope["App"](), scope["App"]())
+    log.call("run")
+
+    exec(replacement, scope)
+    log.call("run")
+
+    assert [[1], [1]] == [node.machine.x[0].notes for node in log.nodes]
 
 
 @pytest.mark.plain
-def test_a_command_without_a_direct_read_may_pass_a_field_anywhere(monkeypatch):
-    source = """
-del BaseModel
-class Own(dict):
-    def first(self, key): return dict.setdefault(self, key)
-class App(Machine):
-    x: list[list[int]] = [[1]]
-    @command
-    def run(self): Own(x=self.x).first("x").pop(); attrs.has(Own)
-"""
-    log = EffectsLog(load(source)["App"]())
+def test_a_confined_field_that_garbage_still_holds_copies_no_other_elements(monkeypatch):
+    log = log_of("x = self.x\ndef walk(n): return walk(n - 1) if n else x[0]\nwalk(1)")
     monkeypatch.delattr(Journal, "_check_out_all")
 
-    assert log.call("run") is None
+    assert [None, None] == [log.call("run"), log.call("run")]
 
 
 @pytest.mark.plain
@@ -228,7 +265,7 @@ def test_a_field_that_a_log_of_calls_has_assigned_copies_no_other_elements(monke
 
 
 def test_the_analysis_does_not_keep_a_class_alive():
-    app = app_with("Order(); x = self.x")
+    app = app_with("self.count(self.x)")
     subclass = type("Subclass", (app,), {})
     EffectsLog(subclass()).call("run")
     reference = weakref.ref(subclass)
@@ -263,6 +300,8 @@ class Batch:
 class Shelf(Machine):
     def __getitem__(self, x): return Page(orders=x)
 def make_pager(): return Pager()
+import types
+plugins = types.SimpleNamespace(paginate=lambda x: Page(orders=x))
 """
 APP = """
 del BaseModel
@@ -294,6 +333,7 @@ def notes_after(body, shelf="int"):
         "style.layout(self.x).orders[0].notes.append(1)",
         "self.sheet.refill(self.x).orders[0].notes.append(1)",
         "dataclasses.replace(self.sheet, orders=self.x).orders[0].notes.append(1)",
+        "models.plugins.paginate(self.x).orders[0].notes.append(1)",
         "models.make_pager().paginate(self.x).orders[0].notes.append(1)",
         "\n        with models.Batch(self.x) as page: page.orders[0].notes.append(1)",
     ],
@@ -306,40 +346,3 @@ def test_a_direct_read_in_a_special_method_of_a_nested_machine_is_found():
     body = "self.shelf[self.x].orders[0].notes.append(1)"
 
     assert notes_after(body, shelf="models.Shelf") == [[1], [1]]
-
-
-def test_pydantic_is_recognized_outside_of_site_packages(monkeypatch):
-    monkeypatch.setattr(direct_reads, "is_installed", lambda _: False)
-
-    assert notes_after("models.Page(orders=self.x).orders[0].notes.append(1)") == [[1], [1]]
-
-
-def may_read_directly(source):
-    return direct_reads.may_read_directly(load(f"del BaseModel\n{source}")["run"], object, [])
-
-
-def test_a_lazy_import_in_another_module_counts_as_a_direct_read(monkeypatch):
-    monkeypatch.setitem(sys.modules, "helpers", ModuleType("helpers"))
-    monkeypatch.setitem(sys.modules, "heapq", sys.modules["heapq"])  # a lazy import replaces it
-    exec("lazy from not_imported_yet import Page", vars(sys.modules["helpers"]))
-
-    assert may_read_directly("import helpers\ndef run(x): helpers.Page(orders=x)")
-
-
-@pytest.mark.parametrize(
-    "definition",
-    ["@record\nclass Job:", "@attrs.frozen\nclass Job:", "class Job(NamedTuple):"],
-)
-def test_building_a_record_without_pydantic_is_no_direct_read(definition):
-    assert not may_read_directly(f"{definition} name: str\ndef run(): Job('a')")
-
-
-def test_the_search_runs_no_code_of_a_lazy_proxy():
-    source = """
-class Proxy:
-    def __call__(self): pass
-    def __getattribute__(self, name): raise RuntimeError("not configured")
-settings = Proxy()
-def run(): settings.size
-"""
-    assert not may_read_directly(source)
