@@ -3,7 +3,7 @@
 import builtins
 from collections.abc import Mapping
 from inspect import getattr_static
-from types import CodeType, FrameType, FunctionType, ModuleType
+from types import CodeType, FrameType, FunctionType, GetSetDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
 from leto.replicated.bytecode import Callee, bytecode_of
@@ -54,16 +54,23 @@ class Resolver:
         cls = type(holder)
         if cls is ModuleType:
             return self._variable(vars(holder), name)
-        if issubclass(cls, type):
-            return _bind(next(iter(self._definitions(holder, name)), None), None, holder)
         if issubclass(cls, Machine):
             if issubclass(type(member := getattr_static(holder, name, None)), Machine):
                 return member
-        elif cls.__dictoffset__:  # an attribute of the object hides the method
-            attributes = object.__getattribute__(holder, "__dict__")
-            if self._read(attributes, name) is not None:
-                return None
+        elif self._is_proxy(cls):
+            return None
+        elif issubclass(cls, type):
+            return _bind(next(iter(self._definitions(holder, name)), None), None, holder)
+        elif cls.__dictoffset__ and self._read(vars(holder), name) is not None:
+            return None  # an attribute of the object hides the method
         return _bind(next(iter(self._definitions(cls, name)), None), holder, cls)
+
+    def _is_proxy(self, cls: type) -> bool:
+        """Return whether a class changes how the attributes of its instances are found."""
+        lookups = self._definitions(cls, "__getattribute__")
+        return any(each is not type.__getattribute__ for each in lookups) or any(
+            type(each) is not GetSetDescriptorType for each in self._definitions(cls, "__dict__")
+        )
 
     def _definitions(self, cls: type, name: str) -> list[object]:
         """Return what a class and each of its bases define under a name."""

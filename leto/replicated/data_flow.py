@@ -15,8 +15,8 @@ Invariants:
 from collections.abc import ItemsView, ValuesView
 from contextlib import suppress
 from functools import cache
-from inspect import getattr_static
-from itertools import chain, dropwhile, filterfalse, islice, takewhile
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR, getattr_static
+from itertools import batched, chain, dropwhile, filterfalse, islice, takewhile
 from types import CodeType, FrameType, FunctionType, MethodType
 from typing import Final
 
@@ -33,15 +33,21 @@ from leto.replicated.bytecode import (
 from leto.replicated.callees import Resolver, Scope, is_library_method
 from leto.replicated.class_cache import cache_of
 from leto.replicated.escapes import HARMLESS_FUNCTIONS, skip_own_frames
+from leto.replicated.indexes import expired_keys, lowest_key, next_expiry_ms
 from leto.replicated.machine import Machine
 from leto.replicated.side_effects import unwrap_function, walk_code_objects
 
 _ITERATING: Final = (iter, reversed, enumerate, islice, sorted, list, tuple, set, frozenset, sum)
-_READING_FUNCTIONS: Final = HARMLESS_FUNCTIONS | {*map(id, (*_ITERATING, bool, isinstance))}
+_INDEXING: Final = (expired_keys, lowest_key, next_expiry_ms)  # they hand out no element
+_READING_FUNCTIONS: Final = HARMLESS_FUNCTIONS | frozenset(
+    map(id, (*_ITERATING, *_INDEXING, bool, isinstance, repr, str))
+)
 # These only iterate over each positional argument that is no function.
 _ITERATING_ALL: Final = frozenset(
-    map(id, (all, any, chain, dropwhile, filter, filterfalse, map, takewhile, zip))
+    map(id, (all, any, batched, chain, dropwhile, filter, filterfalse, map, takewhile, zip))
 )
+_BOUND_METHODS: Final = ("get", "__getitem__", "__contains__")  # as in `key=self.scores.get`
+_RESUMABLE: Final = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 _INTROSPECTIONS: Final = frozenset(["locals", "vars", "eval", "exec", "f_locals"])
 _NEXT: Final = Callee("next", is_global=True, attributes=())
 _GETATTR: Final = _NEXT._replace(variable="getattr")
@@ -80,7 +86,7 @@ class _Result:
     """What the search has found for one step, and on what that depends."""
 
     returned: list[_Path] | None  # None if the collection is not confined
-    code: CodeType  # which keeps its identity valid
+    identified: tuple[object, ...]  # the objects whose identities are in its key
     resolver: Resolver
     view: Callee | None  # the method that the search has taken for a dict's `values` or `items`
 
@@ -127,13 +133,16 @@ def is_confined(frame: FrameType | None) -> bool:
 def _result_of(frame: FrameType, path: _Path, returned_by: str | None) -> list[_Path] | None:
     """Return where the frame's result may have the collection, or None if it is not confined."""
     variables = frame.f_locals
-    owner, iterable = variables.get("self"), variables.get(_ITERABLE)
+    owner = variables.get("self")
+    identified = frame.f_code, type(owner), type(variables.get(_ITERABLE))
     results = _results_for(type(owner))
-    key = id(frame.f_code), frame.f_lasti, type(owner), type(iterable), path, returned_by
+    key = *map(id, identified), frame.f_lasti, path, returned_by
     if (result := results.get(key)) is None or not result.resolver.is_up_to_date():
         if len(results) > _CACHED_RESULTS_MAX:
             results.clear()
-        result = results[key] = _analyse(frame, owner, path, returned_by)
+        resolver = Resolver()
+        returned, view = _analyse(frame, resolver, path, returned_by)
+        result = results[key] = _Result(returned, identified, resolver, view)
     return result.returned if result.view is None or is_library_method(result.view, frame) else None
 
 
@@ -145,14 +154,17 @@ def _results_for(owner_class: type) -> _Results:
     return results
 
 
-def _analyse(frame: FrameType, owner: object, path: _Path, returned_by: str | None) -> _Result:
-    code, bytecode = frame.f_code, bytecode_of(frame.f_code)
+def _analyse(
+    frame: FrameType, resolver: Resolver, path: _Path, returned_by: str | None
+) -> tuple[list[_Path] | None, Callee | None]:
+    """Search from a frame's current step, and return the `returned` and `view` of its result."""
+    code, bytecode, owner = frame.f_code, bytecode_of(frame.f_code), frame.f_locals.get("self")
     # Other objects of one class may differ in their attributes, so the result would not fit all.
     machine = owner if issubclass(type(owner), Machine) else None
     function = _Function(Scope(code, frame.f_globals, machine))
     place = _Place(function, code, bytecode.position_of(frame.f_lasti))
     step, callee = bytecode.steps[place.position], bytecode.callees.get(place.position)
-    view, resolver = None, Resolver()
+    view = None
     if returned_by is not None:
         name = "__getitem__" if step.name == "[]" else callee.name if callee else step.argument
         start = path if name == returned_by else None
@@ -170,8 +182,8 @@ def _analyse(frame: FrameType, owner: object, path: _Path, returned_by: str | No
         with suppress(_NotConfinedError):
             _Search(resolver).follow(place, start)
             if not (function.returned and _is_cached(frame, owner)):
-                return _Result(function.returned, code, resolver, view)
-    return _Result(None, code, resolver, view=None)
+                return function.returned, view
+    return None, None
 
 
 def _is_first_loop_of_generator_expression(place: _Place) -> bool:
@@ -212,13 +224,15 @@ def _is_cached(frame: FrameType, owner: object) -> bool:
     return any(type(unwrap_function(each)) is _CACHING_WRAPPER for each in definitions)
 
 
-def _is_only_tested(place: _Place, above: int) -> bool:
-    """Return whether a step drops or compares the collection, and runs no code of the program."""
+def _is_harmless_use(place: _Place, path: _Path, above: int) -> bool:
+    """Return whether a step drops, compares or formats the collection, or takes a bound method."""
     before, step = bytecode_of(place.code).steps[place.position - 1 : place.position + 1]
-    if step.name != "COMPARE_OP":
-        return step.name.startswith(("POP_", "IS_OP"))
-    is_literal = _is_empty_literal(before) or before.name in CONSTANT_LOADS
-    return above == 1 and is_literal and not step.is_jump_target
+    if step.name == "LOAD_ATTR":
+        return not path and step.argument in _BOUND_METHODS
+    if step.name == "COMPARE_OP":  # any other operand might pass it on in its `__eq__`
+        is_literal = _is_empty_literal(before) or before.name in CONSTANT_LOADS
+        return above == 1 and is_literal and not step.is_jump_target
+    return step.name.startswith(("POP_", "IS_OP", "FORMAT_SIMPLE", "CONVERT_VALUE"))
 
 
 class _Search:
@@ -240,11 +254,13 @@ class _Search:
 
     def _follow_use(self, place: _Place, path: _Path, above: int) -> None:
         step, function = bytecode_of(place.code).steps[place.position], place.function
-        if _is_only_tested(place, above):
+        if _is_harmless_use(place, path, above):
             return
         if step.name in ("STORE_FAST", "STORE_DEREF"):
             self._follow_variable(function, step.argument, path)
         elif step.name == "RETURN_VALUE" and place.code is function.code:
+            if place.code.co_flags & _RESUMABLE:  # the value is not the result of the call
+                raise _NotConfinedError
             function.returned.append(path)
             for call in function.calls:
                 self.follow(call, path)

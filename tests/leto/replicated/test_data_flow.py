@@ -11,8 +11,8 @@ from leto.replicated.effects.journal import Journal
 from tests.support.programs import EffectsLog, call, load, started
 
 PROGRAM = """
-import bisect, functools, itertools, operator, random
-from leto_adapters.replicated import ReplicatedDict
+import bisect, copy, functools, itertools, operator, random
+from leto_adapters.replicated import Queue, ReplicatedDict
 class Order(BaseModel, frozen=True):
     notes: list[int] = []
 class Page(BaseModel):
@@ -30,6 +30,14 @@ class Misnamed(Holder):
     def values(self): return self.x.groups.items()
 class Tool:
     def look(self, x): return len(x)
+class Forwarder(Tool):
+    def __getattribute__(self, name): return note
+class Unbound(Tool):
+    __dict__ = property(lambda self: 1 / 0)
+class Unhashable(metaclass=type("Meta", (type,), {"__eq__": lambda a, b: a is b})):
+    def size(self, app): x = app.x; return len(x)
+def give_back(x): yield; return x
+forwarder, unbound = Forwarder(), Unbound()
 tool, shadowed, library = Tool(), Tool(), type(bisect)("library")
 shadowed.look, library.look = note, look
 class Inner(Machine):
@@ -41,6 +49,7 @@ class Base(Machine):
     def pick(self): return self.x
 class App(Base):
     inner: Inner
+    jobs: Queue[Order]
     shelves: ReplicatedDict[int, list[Order]]
     x: list[Order] = [Order(), Order()]
     y: list[Order] = [Order()]
@@ -151,6 +160,12 @@ def log_of(body):
         "for pair in Misnamed(self).values(): note(pair[1])",
         "get = operator.attrgetter('x', 'y'); note(get(self)[0])",
         "shadowed.look(self.x)",
+        "forwarder.look(self.x)",
+        "unbound.look(self.x); Unhashable().size(self); note(self.x)",
+        "note(copy.copy(self).x)",
+        "def steps(): note((yield from give_back(self.x)))\nlist(steps())",
+        "get = self.groups.get; note(get(0))",
+        "[*map(note, map(self.groups.__getitem__, [0]))]",
         "any(note(group) for group in self.groups.values())",
         "any(note(pair[1]) for pair in self.book.items())",
         "any(note(pair[1]) for pair in Misnamed(self).values())",
@@ -200,6 +215,8 @@ def test_a_change_to_an_element_that_c_code_has_read_is_stored(body):
         "self.deep(400).pop()",
         "sum(len(group) for group in self.groups.values())",
         "next(price for price, level in self.book.items() if level)",
+        "x = self.x; x.pop(); n and (f'{x} {x!r}', str(x))",
+        "[*filter(self.groups.__contains__, [0])]; sorted([], key=self.groups.get)",
         "tool.look(self.x); library.look(self.x)",
         "any(self.x); next(filter(bool, self.x)); next(zip(self.y, self.x)); [*map(id, self.groups)]",
         "side = self.book if n else self.groups\nfor _, level in side.items(): level.pop()",
@@ -242,6 +259,30 @@ def test_a_confined_field_that_garbage_still_holds_copies_no_other_elements(monk
     monkeypatch.delattr(Journal, "_check_out_all")
 
     assert [None, None] == [log.call("run"), log.call("run")]
+
+
+@pytest.mark.plain
+def test_taking_a_job_copies_no_other_jobs(monkeypatch):
+    log = log_of("pass")
+    monkeypatch.delattr(Journal, "_check_out_all")
+
+    for number in range(3):
+        log.call("jobs.put", type(log.leader.machine.x[0])(notes=[number]))
+    taken = [log.call("jobs._take_job", holder, 1000) for holder in "ab"]
+
+    assert ([1, 2], 1) == ([job.number for job in taken], len(log.leader.machine.jobs.waiting))
+
+
+def test_a_command_may_name_a_lazy_proxy_that_is_not_ready():
+    source = """
+class Proxy:
+    __class__ = property(lambda self: 1 / 0)
+settings = Proxy()
+class App(Machine):
+    @command
+    def run(self, n: int = 0): return n and settings.size
+"""
+    assert EffectsLog(load(source)["App"]()).call("run") == 0
 
 
 @pytest.mark.plain
