@@ -3,12 +3,12 @@
 import asyncio
 import multiprocessing
 import selectors
+import socket
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 
 from benchmarks.support.client import HOST
-from benchmarks.support.processes import free_ports
 
 
 @contextmanager
@@ -17,23 +17,28 @@ def delayed_ports(ports: Sequence[int], round_trip_ms: float) -> Iterator[Sequen
     if not round_trip_ms:
         yield ports
         return
-    entrances = [port for port in free_ports(2 * len(ports)) if port not in ports][: len(ports)]
-    routes = dict(zip(entrances, ports, strict=True))
-    process = multiprocessing.Process(target=_run, args=(routes, round_trip_ms / 2000))
-    process.start()
-    try:
-        yield entrances
-    finally:
-        process.kill()
-        process.join()
+    with ExitStack() as stack:
+        # They listen at once, so a client may connect before the other process has started.
+        listeners = [stack.enter_context(_listen()) for _ in ports]
+        routes = list(zip(listeners, ports, strict=True))
+        process = multiprocessing.Process(target=_run, args=(routes, round_trip_ms / 2000))
+        process.start()
+        stack.callback(process.join)
+        stack.callback(process.kill)
+        yield [listener.getsockname()[1] for listener in listeners]
 
 
-def _run(routes: dict[int, int], delay_s: float) -> None:
+def _listen() -> socket.socket:
+    listener = socket.socket(proto=socket.IPPROTO_TCP)  # without it, asyncio sets no `TCP_NODELAY`
+    listener.bind((HOST, 0))
+    listener.listen()
+    return listener
+
+
+def _run(routes: list[tuple[socket.socket, int]], delay_s: float) -> None:
     loop = asyncio.SelectorEventLoop(selectors.SelectSelector())  # epoll rounds to milliseconds
-    for entrance, port in routes.items():
-        loop.run_until_complete(
-            asyncio.start_server(partial(_relay, port, delay_s), HOST, entrance)
-        )
+    for listener, port in routes:
+        loop.run_until_complete(asyncio.start_server(partial(_relay, port, delay_s), sock=listener))
     loop.run_forever()
 
 
