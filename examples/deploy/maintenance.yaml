@@ -12,7 +12,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: leto
-      image: registry.example.com/leto:0.12.0  # the image of the StatefulSet
+      image: registry.example.com/leto:0.13.0  # the image of the StatefulSet
       command: [sleep, infinity]
       securityContext:
         allowPrivilegeEscalation: false
