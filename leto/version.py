@@ -5,4 +5,4 @@ Between releases, the number is that of the next release, followed by `.dev0`.
 
 from typing import Final
 
-NUMBER: Final = "0.13.0"
+NUMBER: Final = "0.14.0.dev0"
