@@ -83,7 +83,7 @@ class _NotConfinedError(Exception):
 
 @attrs.frozen
 class _Result:
-    """What the search has found for one step, and on what that depends."""
+    """The cached result of the search from one step, with the data that validates it."""
 
     returned: list[_Path] | None  # None if the collection is not confined
     identified: tuple[object, ...]  # the objects whose identities are in its key
